@@ -16,9 +16,12 @@ use crate::{process, runtime, setup};
 pub struct CleanupOptions {
     /// Whether running containers get their grace periods.
     pub grace: Grace,
-    /// Whether to remove the pause image too, or the built-in containerd with all of its images.
+    /// Whether to remove images too. With an external runtime, this removes the pause image and the
+    /// images that were uploaded to the cluster. The built-in containerd is removed with all of its
+    /// images.
     pub purge: bool,
-    /// Whether to do without the container runtime. The containers of an external runtime remain.
+    /// Whether to clean up without contacting the container runtime. The containers of an external
+    /// runtime then remain.
     pub without_runtime: bool,
 }
 
@@ -32,7 +35,8 @@ pub fn clean_up(
         // A cleanup pulls no images, and the credential plugins may have been uninstalled already.
         config.image_credential_provider_config = None;
         config.image_credential_provider_bin_dir = None;
-        // The containers belong to the recorded runtime, even if the config now names another.
+        // Use the runtime that the agent recorded when it last ran. That runtime has the
+        // containers, even if the config now names a different runtime.
         if let Some(recorded) = RuntimeKind::recorded(&config.data_dir)? {
             config.runtime = Some(recorded.to_string());
         }

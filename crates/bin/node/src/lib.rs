@@ -1,8 +1,8 @@
 //! Assembles a node from its config: joins the cluster, loads the node's credentials, prepares the
-//! container runtime, and runs the agent with the tasks that surround it.
+//! container runtime, and runs the agent together with its background tasks.
 //!
-//! The functions of this crate return boxed futures. Otherwise the crate `kontiki`, which is
-//! compiled after every change, would have to compile them.
+//! The functions of this crate return boxed futures. This makes the compiler generate their code
+//! here, and not in the calling crate `kontiki`, which is rebuilt after every change.
 
 mod cleanup;
 mod hollow;
@@ -40,8 +40,10 @@ pub struct Node {
 }
 
 impl Node {
-    /// Checks the config and the container runtime, and joins the cluster if necessary. The
-    /// rehearsal of an upgrade calls this too, so it must not disturb a running agent.
+    /// Checks the config and the container runtime, and joins the cluster if necessary.
+    ///
+    /// This must not disturb a running agent: before an upgrade, the new binary calls this function
+    /// as a test while the old agent still runs.
     pub fn prepare(
         mut config: AgentConfig,
         data_dir: Option<DataDir>,
@@ -73,8 +75,9 @@ impl Node {
         })
     }
 
-    /// Runs the node until the process gets a signal. After SIGTERM, the containers and the traffic
-    /// process keep running. SIGUSR1 stops them first.
+    /// Runs the node until the process gets a signal. After SIGTERM, the containers and the
+    /// separate process that handles the node's network traffic keep running. After SIGUSR1, they
+    /// are stopped before the agent exits.
     pub fn run(self) -> LocalBoxFuture<'static, Result<()>> {
         let Self { setup, runtime_kind, containerd } = self;
         Box::pin(async move {

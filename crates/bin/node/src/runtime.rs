@@ -48,7 +48,9 @@ pub fn client(config: &AgentConfig, kind: &RuntimeKind) -> Result<Arc<dyn Runtim
 }
 
 /// Checks that the runtime can be used. For the built-in runtime, returns the containerd to start.
-/// The rehearsal of an upgrade calls this too, so it must not disturb running processes.
+///
+/// This must not disturb running processes: before an upgrade, the new binary calls this function
+/// as a test while the old agent still runs.
 pub async fn prepare(config: &AgentConfig, kind: &RuntimeKind) -> Result<Option<Daemon>> {
     match kind {
         RuntimeKind::Docker => docker::check(&config.docker_host).await.map(|()| None),
@@ -112,7 +114,7 @@ pub async fn supervise(
     }
 }
 
-/// The checks by which the supervisor of the built-in containerd learns whether containerd works.
+/// Health checks of the built-in containerd, for use by its supervisor.
 struct Checks(Arc<dyn Runtime>);
 
 impl Client for Checks {

@@ -1,4 +1,4 @@
-//! Builds the setup of a real node's agent from its config and the files in its data directory.
+//! Builds the agent's [`Setup`] from the node's config and the files in its data directory.
 
 use std::sync::Arc;
 
@@ -18,8 +18,8 @@ pub fn certificate_files(config: &AgentConfig) -> CertificateFiles {
     CertificateFiles { dir: config.data_dir.join(PKI), name: "node" }
 }
 
-/// Fails if the node has not joined a cluster, or if a key has an invalid value. Contacts neither
-/// the cluster nor the container runtime.
+/// Fails if the node has not joined a cluster, or if a config key has an invalid value. Contacts
+/// neither the cluster nor the container runtime.
 pub fn build(config: AgentConfig, traffic: Option<Launcher>) -> Result<Setup> {
     let files = certificate_files(&config);
     let Some(credentials) = files.load()? else {

@@ -39,15 +39,19 @@ pub enum Error {
     UnknownRequest,
     #[error("the process is in the middle of another upgrade")]
     Busy,
-    #[error("a part must lie within the binary and have at most {PART_BYTES} bytes")]
+    #[error(
+        "an uploaded chunk must lie within the size of the binary, and have at most \
+         {PART_BYTES} bytes"
+    )]
     InvalidPart,
     #[error(
-        "a trial must last between 1 and {MAX_TRIAL_S} seconds, and have an id of 1 to 64 characters"
+        "the trial run of a new binary must last between 1 and {MAX_TRIAL_S} seconds, and have an \
+         id of 1 to 64 characters"
     )]
     InvalidTrial,
     #[error("{} needs {} of free space, but has {}", path.display(), size(*needed), size(*free))]
     NoSpace { path: PathBuf, needed: u64, free: u64 },
-    #[error("the process does not have that binary")]
+    #[error("the requested binary has not been uploaded to this process")]
     Missing,
     #[error("the binary was damaged on its way to the machine. Run the upgrade again.")]
     Checksum,
@@ -55,7 +59,7 @@ pub enum Error {
     Architecture(String),
     #[error("the new binary does not start on that machine: {0}")]
     Rehearsal(String),
-    #[error("that trial is not running")]
+    #[error("the requested trial run of a new binary is not in progress")]
     NoTrial,
     #[error("failed to restart: {0}")]
     Restart(io::Error),

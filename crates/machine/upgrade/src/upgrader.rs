@@ -306,7 +306,7 @@ impl Upgrader {
         tracing::info!(
             user,
             version = self.build.version,
-            "this binary is confirmed, and the process restarts to keep it"
+            "the upgrade is confirmed, so the process restarts to run the new binary permanently"
         );
         self.is_restarting.send_replace(true);
         Ok(())

@@ -113,7 +113,8 @@ impl Participant {
             .chain(output.announce.iter().map(|ip| self.discovery.announce(*ip)))
             .chain(output.probe.iter().map(|ip| self.discovery.probe(*ip)));
         for error in results.filter_map(Result::err) {
-            tracing::debug!(%error, "failed to send a frame about the pool's addresses");
+            tracing::debug!(%error, "failed to send an announcement or a probe for the load \
+                balancer addresses");
         }
     }
 }
@@ -152,7 +153,8 @@ impl Node {
         self.links.retain(|index, link| {
             let received = link.receive(now);
             if let Err(error) = &received {
-                tracing::warn!(%error, index, "giving up the pool's addresses on a link");
+                tracing::warn!(%error, index, "failed to receive on a network interface, so this \
+                    node gives up its load balancer addresses there");
             }
             received.is_ok()
         });
@@ -339,15 +341,16 @@ fn open(
 
 fn report(old: &Status, new: &Status) {
     for ip in new.held.difference(&old.held) {
-        tracing::info!(%ip, "holding an address of the pool");
+        tracing::info!(%ip, "this node now answers for an address of the load balancer pool");
     }
     for ip in old.held.difference(&new.held) {
-        tracing::info!(%ip, "released an address of the pool");
+        tracing::info!(%ip, "this node no longer answers for an address of the load balancer pool");
     }
     for ip in new.route_lost.difference(&old.route_lost) {
         tracing::warn!(
             %ip,
-            "this node has lost its default route, and leaves an address to a node that has one"
+            "this node has lost its default route, so it leaves a load balancer address to a node \
+             that still has a default route"
         );
     }
     for (_, problem) in new.problems.iter().filter(|(ip, it)| old.problems.get(ip) != Some(it)) {

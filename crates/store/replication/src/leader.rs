@@ -1,9 +1,9 @@
 //! Runs a task only while this replica is the leader.
 //!
-//! A replica learns late that it has been deposed, for example after a pause. Until then its tasks
-//! keep proposing writes, and it forwards them to the new leader. Each such proposal therefore
-//! carries the term in which the task was started, and the state machine rejects it in any other
-//! term.
+//! A replica may learn late that it is no longer the leader, for example after its process was
+//! paused. Until then its tasks keep proposing writes, which the replica forwards to the new
+//! leader. To prevent such stale writes, each proposal is "fenced": it carries the Raft term in
+//! which its task was started, and the state machine rejects the proposal in any other term.
 
 use std::time::Duration;
 
@@ -34,7 +34,8 @@ pub async fn while_leader<S, F>(
         tokio::select! {
             biased;
             deposed = leadership.wait_for(|now| !now.is_leader || now.term != term) => {
-                // A closed channel keeps its last value, in which this replica may still lead.
+                // The channel is closed, so the replica is stopping. Return here, because the
+                // channel's last value may still say that this replica is the leader.
                 if deposed.is_err() {
                     return;
                 }

@@ -85,8 +85,8 @@ where
         self.call_through(|name, payload| peers.call(to, name, payload), request, timeout).await
     }
 
-    /// Like `call`, but `send` delivers the call. Consensus uses this to reach a replica at an
-    /// address that the membership does not have yet.
+    /// Like `call`, but `send` delivers the call. The Raft layer uses this to reach a replica at an
+    /// address that is not in the cluster's member list yet.
     pub async fn call_through<F: Future<Output = Result<CallStream, CallError>>>(
         &self,
         send: impl FnOnce(&'static str, Bytes) -> F,
@@ -169,8 +169,8 @@ where
 
 /// The state that a handler works on.
 ///
-/// Consensus owns its handlers. Pass a `Weak` if the state in turn owns consensus, so that the two
-/// do not keep each other alive. Calls are refused once that state has been dropped.
+/// The Raft layer owns the registered handlers. If the state in turn owns the Raft layer, pass a
+/// `Weak` to avoid a reference cycle. Calls are refused once that state has been dropped.
 pub trait HandlerState<S>: Send + Sync + 'static {
     fn get(&self) -> Option<Arc<S>>;
 }

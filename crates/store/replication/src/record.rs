@@ -1,7 +1,7 @@
 //! Internal records: JSON values in the replicated store that the API does not expose.
 //!
-//! Every write is a compare-and-swap. It uses the system lane, so neither the store's quota nor a
-//! nearly full disk refuses it.
+//! Every write is a compare-and-swap. Writes use the high-priority queue [`Lane::System`], so they
+//! are accepted even if the store has reached its quota or a disk is nearly full.
 //!
 //! A record that cannot be decoded, for example because a later release wrote it, is never simply
 //! overwritten. [`IfUndecodable`] says what a write does instead.
@@ -28,7 +28,7 @@ use crate::{Lane, ProposeError, ReplicatedStore};
 /// The attempts of [`Record::update`] take about 30 seconds together, which outlasts an election.
 const UPDATE_POLICY: Policy = Policy::attempts(23)
     .with_backoff(Backoff::new(Duration::from_millis(10), Duration::from_secs(2)));
-/// Precedes the name of a record that has been set aside.
+/// The prefix of the name under which a copy of an undecodable record is kept.
 const SET_ASIDE_PREFIX: &str = "undecodable.";
 
 /// What a write does if the stored record cannot be decoded.
@@ -36,8 +36,9 @@ const SET_ASIDE_PREFIX: &str = "undecodable.";
 pub enum IfUndecodable {
     /// The write fails. Choose this if acting without the record's contents could do harm.
     Refuse,
-    /// The same transaction copies the old bytes to the record `undecodable.NAME`, which holds the
-    /// latest such copy. Choose this if the cluster must go on and can rebuild the contents.
+    /// The write succeeds, and the same transaction saves the old bytes as the record
+    /// `undecodable.NAME`, replacing any earlier copy. Choose this if the cluster must go on and
+    /// can rebuild the contents.
     SetAside,
 }
 
@@ -115,7 +116,8 @@ impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> Record<T> {
     }
 
     /// Stores `value` if the record is still at the revision `read_at`, where `None` means that it
-    /// did not exist. Returns false if it has changed, or if `store` is fenced to a past term.
+    /// did not exist. Returns false if the record has changed, or if `store` only accepts writes in
+    /// a Raft term that has ended.
     pub async fn write(
         &self,
         store: &dyn ReplicatedStore,
@@ -163,8 +165,10 @@ impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> Record<T> {
     /// Creates, changes or deletes the record, and tries again after a conflict or an election.
     ///
     /// `change` gets the current value and returns the next one, where `None` stands for no record.
-    /// Nothing is written if it returns the same value. It is called again for each attempt, and an
-    /// attempt whose outcome was unknown may have been committed, so `change` must be idempotent.
+    /// Nothing is written if the value stays the same.
+    ///
+    /// `change` must be idempotent. It is called again for each attempt, and an attempt that seemed
+    /// to fail may in fact have been committed.
     pub async fn update(
         &self,
         store: &dyn ReplicatedStore,

@@ -1,4 +1,4 @@
-//! Everything that the background work of a replica needs from consensus, behind one handle.
+//! The [`Replica`] trait, through which a replica's background tasks use the Raft layer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -416,7 +416,8 @@ fn convert(options: &Options, show_secrets: bool) -> Result<()> {
     let mut project = crate::convert(loaded, &empty, &warnings)?;
     for reason in &project.missing {
         warnings.push(format!(
-            "{reason}. Its object is left out, so services that mount it cannot start."
+            "{reason}. The output has no object for this file or value, so services that mount it \
+             cannot start."
         ));
     }
     print_notes(warnings);

@@ -1,7 +1,8 @@
 //! `kontiki compose cp`: copies files between this machine and a service's containers.
 //!
-//! The API can only run commands in a container. So `sh` in the container inspects paths, and `tar`
-//! in the container packs and unpacks files. Archives are streamed.
+//! The Kubernetes API cannot copy files, but it can run commands in a container. This module
+//! therefore runs `sh` there to inspect paths, and `tar` to pack and unpack files. Archives are
+//! streamed.
 
 mod pack;
 mod paths;

@@ -48,7 +48,8 @@ impl From<Restart> for Lifecycle {
 }
 
 pub struct Deploy {
-    /// The restart policy of the pods. It applies on nodes that ignore `lifecycle`.
+    /// The Kubernetes restart policy of the pods. Nodes with a stock kubelet or an older agent
+    /// follow this policy, because they ignore `lifecycle`, which holds Docker's restart policy.
     restart: Restart,
     pub lifecycle: Lifecycle,
     replicas: i32,
@@ -78,8 +79,8 @@ impl Deploy {
             None | Some(Restart::Always) if mode.ends_with("-job") => Restart::OnFailure(None),
             _ => asked.unwrap_or(Restart::Always),
         };
-        // A service without a restart policy gets a long-running workload. Its containers still
-        // stay exited, as with `restart: "no"`.
+        // A service without a restart policy gets a long-running workload. Even so, a container
+        // that exits is not restarted, as with `restart: "no"`.
         let effective = match restart {
             Restart::Always => asked.unwrap_or(Restart::Never),
             other => other,
@@ -112,16 +113,17 @@ impl Deploy {
         named_node(required_terms(self.affinity.as_ref())).is_some()
     }
 
-    /// Chooses a long-running workload, which can replace its pods gradually. A service with a
-    /// domain needs that. The nodes still follow the restart policy of the service.
+    /// Makes the service a long-running workload instead of a Job. A service with a domain
+    /// (`x-domain`) needs this, because a Job cannot replace its pods gradually. The service's
+    /// restart policy still decides whether the nodes restart a container that exits.
     pub fn keep_running(&mut self) -> Result<()> {
         ensure!(!self.is_task, "a service that runs to completion cannot have a domain");
         self.restart = Restart::Always;
         Ok(())
     }
 
-    /// Decides how an update replaces the pods. `pod` must be complete. `note` reports a text about
-    /// a key of the service to the user.
+    /// Decides how an update replaces the pods. Call this after all other settings of `pod` have
+    /// been made. `note(key, text)` shows the user a note about one key of the service.
     pub fn plan_updates(&mut self, pod: &Pod, has_domain: bool, note: &dyn Fn(&str, &str)) {
         if self.restart == Restart::Always {
             self.rolling = Rolling::choose(self.update.as_ref(), has_domain, pod, note);
@@ -129,8 +131,8 @@ impl Deploy {
             note(
                 update::KEY,
                 "this key is ignored, and an update stops all containers first. That applies to a \
-                 service with `restart: \"no\"` or `on-failure`, and to a service that others \
-                 wait for to complete.",
+                 service with `restart: \"no\"` or `on-failure`, and to a service whose completion \
+                 another service waits for.",
             );
         }
     }
@@ -149,8 +151,9 @@ impl Deploy {
         self.is_rolling() || !pod.is_exclusive && (self.update.is_some() || self.replicas > 1)
     }
 
-    /// The lifecycle of a guest: a service that shares this service's network, and so its pod. In a
-    /// Job, the guest gets the lifecycle of this service, so that the Job can complete.
+    /// Returns the restart settings for a "guest": another service that runs in this service's pod
+    /// because it has `network_mode: service:NAME`. If the pod belongs to a Job, the guest gets the
+    /// settings of this service, so that the Job can complete.
     pub fn guest_lifecycle(
         &self,
         service: &mut Mapping<'_>,
@@ -223,7 +226,7 @@ impl Deploy {
     }
 }
 
-/// Takes a number of pods. It must fit into the 32 bits of the API's field.
+/// Reads a number of pods from `key`. The number must fit into the 32 bits of the API's field.
 fn count(keys: &mut Mapping<'_>, key: &str) -> Result<Option<i32>> {
     let count = keys.number(key)?.map(i32::try_from).transpose();
     count.with_context(|| format!("{}: expected a number from 0 to {}", keys.path(key), i32::MAX))

@@ -1,10 +1,13 @@
 //! Implements the key `x-domain`, which serves a service over HTTPS under a host name.
 //!
-//! ```text
-//! x-domain ─▶ routes ─▶ objects ─▶ site: local names, conflicts, issuer ─▶ (apply) ─▶ check of each URL
-//! ```
-//! The Ingress gets a separate Service. It cannot use the service's headless Service, which also
-//! lists unready pods: the proxies of earlier releases would send requests to them.
+//! 1. `routes` parses the key.
+//! 2. `objects` builds a Service, an Ingress and a PodDisruptionBudget.
+//! 3. `site` adapts these objects to the cluster, and checks that the cluster can serve them.
+//! 4. After the project has been applied, `check` waits until each URL answers.
+//!
+//! The Ingress gets its own Kubernetes Service, although each Compose service already has a
+//! headless Service. The headless Service also lists unready pods, and the ingress proxies of
+//! earlier releases would send requests to those pods.
 
 mod check;
 mod network;
@@ -49,8 +52,9 @@ pub struct Domain {
 enum Drain {
     /// A PodDisruptionBudget lets the drain evict one replica at a time.
     OneAtATime,
-    /// The only pod keeps serving for a while after its eviction, and the next pod starts in that
-    /// time. A PodDisruptionBudget would block the drain forever.
+    /// The service has one pod. That pod keeps serving for a while after its eviction, while its
+    /// replacement starts. There is no PodDisruptionBudget, because it would block the drain
+    /// forever.
     Overlap,
     /// The service stops answering, because its pods cannot move or must not overlap.
     Interrupted,
@@ -63,8 +67,8 @@ enum Drain {
 enum Site {
     /// Public DNS resolves the names to the cluster.
     Public,
-    /// The cluster is local, so the names resolve elsewhere. Each route therefore also gets a name
-    /// below `localhost`.
+    /// The cluster runs on the user's machine, so public DNS does not point to it. Each route
+    /// therefore gets a second name, such as `shop.example.com.localhost`.
     Local,
 }
 
@@ -104,8 +108,9 @@ impl Domain {
             if lifecycles.any(|it| it.pre_stop.is_some()) {
                 note(
                     "pre_stop",
-                    "this hook replaces the pause in which requests move to other containers, so \
-                     an update may fail some requests. Begin the hook with `sleep 5`.",
+                    "some requests may fail during an update. A container normally waits before it \
+                     stops, so that requests can move to other containers, but this hook replaces \
+                     that wait. Begin the hook with `sleep 5`.",
                 );
             }
             objects::delay_stop(&mut pod.spec, objects::STOP_DELAY_SECONDS);

@@ -1,5 +1,5 @@
-//! Builds, pulls and uploads the images of a project before it is applied, and decides by which
-//! reference each container names its image.
+//! Builds, pulls and uploads the images of a project before it is applied, and sets the image
+//! reference of each container.
 //!
 //! ```text
 //! pull ─▶ build ─▶ choose a source for each container ─▶ check architectures ─▶ upload or copy
@@ -54,7 +54,8 @@ impl ImageArgs {
     pub const REBUILD: Self = Self { build: true, no_build: false, pull: None };
 
     /// Turns `--pull` into the `imagePullPolicy` of the containers, and returns the remaining
-    /// flags. This suits a one-off container. For a service, a changed policy causes a rollout.
+    /// flags. This is meant for the one-off containers of `compose run`. For a service, the changed
+    /// policy causes a rollout.
     pub fn leave_pulls_to_nodes(self, project: &mut Project) -> Self {
         let policy = match self.pull {
             None => return self,
@@ -97,8 +98,8 @@ struct Choice {
     local: Option<NamedImage>,
 }
 
-/// Builds and pulls images, sends the cluster the images that it needs, and updates the containers
-/// to refer to them. All images are checked before the first one is sent.
+/// Builds and pulls images, sends the needed images to the cluster, and updates the containers to
+/// refer to them. All images are checked before the first one is sent.
 pub(crate) async fn provide(
     project: &mut Project,
     cluster: &Cluster,
@@ -126,8 +127,8 @@ pub(crate) async fn provide(
         }
         for build in needed_builds(project, &provider, args).await? {
             build.run_for(provider.architectures().await?, &engine.architecture().await?).await?;
-            // The classic builder may ignore the platform, and use that of the base image or of its
-            // cache.
+            // Check the result, because Docker's classic builder may ignore the requested platform,
+            // and use the platform of the base image or of cached layers.
             ensure!(
                 has_usable_image(build, &provider).await?,
                 "the engine did not build {} for the platform that the nodes need. Install \
@@ -185,7 +186,8 @@ fn is_unnamed(service: &Service, image: &str, project: &str) -> bool {
         && service.record.services.values().any(|name| image == default(name))
 }
 
-/// The builds that are forced, or whose image is missing or for another architecture.
+/// The builds to run: those that the user forces, and those whose image is missing or was built for
+/// the wrong architecture.
 async fn needed_builds<'a>(
     project: &'a Project,
     provider: &Provider<'_>,
@@ -324,8 +326,8 @@ async fn deliver(
         let is_unchanged = stored.and_then(|it| deployed::image(it, &container)) == Some(name);
         let policy = &mut workload.pod_spec_mut().containers[idx].image_pull_policy;
         match args.pull {
-            // `Never` is only set for a changed container. For an unchanged one, the node already
-            // has the image, and a new policy would replace the container.
+            // Set `Never` only if the container's image has changed. If the image is unchanged, the
+            // node already has it, and a new policy would needlessly replace the container.
             Some(PullPolicy::Never) if !is_unchanged && local.is_none() => {
                 *policy = Some("Never".to_owned());
             }
@@ -368,7 +370,8 @@ async fn deliver(
                 let Some(stored) = stored else { continue };
                 let has_new_pull = before.is_some_and(|before| match choices {
                     [_] => pull::is_outdated(&stored.metadata, before.as_deref(), &image.id),
-                    // The annotation only records one of the pod's images.
+                    // With several containers, compare the IDs from before and after the pull. The
+                    // annotation that `is_outdated` reads records only one image.
                     _ => before.as_ref() != Some(&image.id),
                 });
                 if has_new_pull || provider.runs_other_image(stored, &container, &image.id).await? {

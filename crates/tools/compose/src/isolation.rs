@@ -56,9 +56,9 @@ pub fn policies(
     }
     if names.existing.has_other_policies {
         warnings.push(
-            "networks: services without a common network are not kept apart, and internal \
-             networks are not closed. The namespace has other NetworkPolicies, which the \
-             project's policies would weaken. Give the project its own namespace.",
+            "networks: services without a common network are not kept apart, and internal networks \
+             are not closed. The project's NetworkPolicies are not created, because they would \
+             weaken other policies in the namespace. Give the project its own namespace.",
         );
         return Vec::new();
     }

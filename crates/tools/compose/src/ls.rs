@@ -69,7 +69,8 @@ async fn project_names(target: &ProjectArgs) -> Result<BTreeSet<String>> {
         let path = format!("{path}?labelSelector={MANAGED_BY}%3D{MANAGER}");
         let list = objects.send("GET", &path, None).await?.json()?;
         for workload in items(&list["items"]) {
-            // Earlier versions recorded only the label.
+            // Workloads that earlier versions created lack the annotation, so fall back to the
+            // label.
             let name = Meta::new(workload).annotation(PROJECT);
             names.insert(name.unwrap_or(label_of(workload, PART_OF)).to_owned());
         }

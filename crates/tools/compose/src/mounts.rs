@@ -96,8 +96,8 @@ impl Mounts<'_> {
         if host_paths.iter().any(|path| path.ends_with("/docker.sock")) {
             service.note(
                 "volumes",
-                "in the node's docker.sock, containers have the names and labels of their pods, \
-                 not those of this Compose file",
+                "the node's docker.sock shows containers with the names and labels of their pods, \
+                 not with the names and labels from this Compose file",
             );
         }
         if !host_paths.is_empty() {
@@ -264,8 +264,8 @@ impl Mounts<'_> {
             Some("shared" | "rshared") => {
                 options.note(
                     "propagation",
-                    "mounts that the container makes only reach the node if the container is \
-                     privileged",
+                    "mounts made inside the container are not propagated to the node, because the \
+                     container is not privileged",
                 );
                 Some("HostToContainer")
             }

@@ -1,8 +1,10 @@
 //! Records which Compose files a service or a volume came from. Two projects in directories with
 //! the same name get the same project name, and must not remove each other's services and volumes.
 //!
-//! The record is an annotation of the workload, not of its pods, so running `up` from another
-//! checkout replaces no container.
+//! Services from other Compose files are called "foreign" here.
+//!
+//! The origin is stored in an annotation of the workload, and not of its pods, so running `up` from
+//! another checkout does not replace any container.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -43,10 +45,11 @@ impl Origin {
         let checkout = checkout(&loaded.folder).await;
         let mut origin = Self::default();
         for file in &loaded.files {
-            // Joining also gives standard input, which is `-`, a path.
+            // Standard input has the name `-`, and so gets the path `DIRECTORY/-`.
             let file = loaded.folder.join(file);
             let name = file.file_name().unwrap_or_default().to_string_lossy();
-            // Renaming `docker-compose.yml` does not make it another project.
+            // All default file names count as the same, so that renaming `docker-compose.yml` to
+            // `compose.yaml` does not change the origin.
             let name = if DEFAULT_FILES.contains(&&*name) { DEFAULT_FILES[0] } else { &name };
             let folder = file.parent().unwrap_or(&file);
             let file = folder.canonicalize().unwrap_or_else(|_| folder.to_owned()).join(name);
@@ -65,8 +68,9 @@ impl Origin {
         serde_json::from_str(workload.annotation(ORIGIN)?).ok()
     }
 
-    /// Whether two origins have a file in common. CI jobs check out different repositories at the
-    /// same path, so the repository decides if both origins have one.
+    /// Whether two origins have a file in common. If both are in Git repositories, the paths in the
+    /// repositories are compared. Absolute paths are less reliable, because CI jobs check out
+    /// different repositories at the same path.
     fn overlaps(&self, other: &Self) -> bool {
         if self.in_repository.is_empty() || other.in_repository.is_empty() {
             !self.files.is_disjoint(&other.files)
@@ -78,8 +82,8 @@ impl Origin {
     /// Returns the labels of the existing services that came from other Compose files. `own` has
     /// the labels of the services that these files define.
     ///
-    /// Services of earlier versions have no origin. They count as ours if these files define at
-    /// least one of them.
+    /// Services that an earlier version of Kontiki created have no recorded origin. If this
+    /// origin's files define at least one such service, none of these services is foreign.
     fn foreign(&self, existing: &Existing, own: &BTreeSet<String>) -> BTreeSet<String> {
         let (defined, others): (Vec<&Workload>, Vec<&Workload>) =
             existing.workloads.iter().partition(|it| own.contains(it.label(NAME)));
@@ -151,7 +155,8 @@ fn report_with(existing: &Existing, foreign: &BTreeSet<String>, remedy: &str) {
     }
 }
 
-/// The services that a command applies to if none is named: all but those of other files.
+/// The services that a command applies to if the user names no service: all services of the
+/// project, except those that came from other Compose files.
 pub async fn own_services(existing: &Existing, loaded: &Loaded) -> Vec<String> {
     let foreign = Origin::of(loaded).await.foreign(existing, &labels(loaded));
     report_with(existing, &foreign, "Name the service to include it");
@@ -175,9 +180,9 @@ pub async fn spare_foreign(cluster: &mut Cluster, loaded: &Loaded, with_volumes:
     spare_foreign_volumes(existing, &origin, &loaded.volumes, with_volumes);
 }
 
-/// Removes the volumes of other Compose files from `existing`. Volumes outlast their services, so
-/// each is judged by its own origin. A volume that this file names, or that a service mounts,
-/// counts as ours even if the directory has moved.
+/// Removes the volumes of other Compose files from `existing`. A volume can outlast its service, so
+/// the volume's own origin is checked. A volume is never foreign if the current Compose file names
+/// it or a service mounts it, even if the project's directory has moved.
 fn spare_foreign_volumes(
     existing: &mut Existing,
     origin: &Origin,

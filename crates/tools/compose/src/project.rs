@@ -227,8 +227,8 @@ fn ordered(mut waiting: Vec<Service>, warnings: &Warnings) -> Vec<Service> {
             } else if waiting.iter().any(|it| it.runs(other)) {
                 let name = &service.name;
                 warnings.push(format!(
-                    "services.{name}: its pod does not wait for {other}, which \
-                    depends on it in turn"
+                    "services.{name}: the pod of this service does not wait for {other}, because \
+                     the two depend on each other"
                 ));
             }
         }

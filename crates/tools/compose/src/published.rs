@@ -121,8 +121,8 @@ fn keep_client_addresses(project: &mut Project, has_one_node: bool) -> Option<St
     (!has_one_node && !hidden.is_empty()).then(|| {
         format!(
             "these services see a node's address in place of the client's: {}. That is because \
-             their ports are open at every node. To keep the client's address, publish a port at \
-             the address of one node, as in `192.0.2.1:8080:80`.",
+             their ports are published on every node. To keep the client's address, publish a port \
+             at the address of one node, as in `192.0.2.1:8080:80`.",
             Vec::from_iter(hidden).join(", ")
         )
     })

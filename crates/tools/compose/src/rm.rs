@@ -1,6 +1,7 @@
 //! `kontiki compose rm`: removes stopped services.
 //!
-//! A controller would replace a removed pod, so a workload is only removed as a whole.
+//! This deletes whole workloads and never single pods, because a controller would replace a deleted
+//! pod.
 
 use std::collections::BTreeSet;
 
@@ -79,8 +80,8 @@ fn confirm() -> Result<bool> {
     Ok(matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes"))
 }
 
-/// The workloads to remove, and the named services that stay although they have stopped containers.
-/// `states` has the service and the state of each container.
+/// Returns the workloads to remove, and the requested services that have stopped containers but
+/// cannot be removed. `states` has the service and the state of each container.
 fn select<'a>(
     existing: &'a Existing,
     named: &[String],
@@ -104,8 +105,8 @@ fn select<'a>(
 }
 
 /// The objects to delete: the workloads, the Services of their published ports, and with
-/// `with_volumes` their anonymous volumes. Headless Services stay, because one-off containers
-/// resolve names through them.
+/// `with_volumes` their anonymous volumes. Headless Services stay, because the containers of
+/// `compose run` resolve names through them.
 fn objects<'a>(
     existing: &'a Existing,
     removed: &[&Workload],

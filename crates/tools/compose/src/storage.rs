@@ -1,11 +1,19 @@
-//! Keeps the files of a project when its containers are replaced or move to other nodes. The
-//! submodules run in this order:
+//! Keeps the files of a project when its containers are replaced or move to other nodes. The work
+//! has two phases.
 //!
-//! ```text
-//! convert_for: site ─▶ conversion, with binds and ship ─▶ origin
-//! prepare:     pins ─▶ image_volumes, with probe ─▶ anonymous ─▶ docker_volumes
-//! ```
-//! [`prepare`] runs once the images are built, and before any service is changed.
+//! [`convert_for`] converts the project to Kubernetes objects:
+//!
+//! 1. `site` finds out whether the nodes have the files of this machine.
+//! 2. `binds` converts bind mounts, and `ship` packs their files into Secrets.
+//! 3. `origin` records which Compose files the objects came from.
+//!
+//! [`prepare`] runs once the images are built, and before any service is changed:
+//!
+//! 1. `pins` restricts a service to the node whose directory holds the service's data.
+//! 2. `image_volumes` creates claims for the `VOLUME`s of images. `probe` asks a node about images
+//!    that this machine does not have.
+//! 3. `anonymous` replaces anonymous volumes for `up -V`.
+//! 4. `docker_volumes` migrates the volumes that Docker Compose has created.
 
 pub mod anonymous;
 pub mod binds;
@@ -55,9 +63,9 @@ pub struct StorageArgs {
 /// What a command asks of [`prepare`].
 pub struct Request<'a> {
     pub args: StorageArgs,
-    /// The services that the command names. None means all.
+    /// The services that the command names. An empty list means all services.
     pub services: &'a [String],
-    /// The limit for a node's pull of an image.
+    /// How long a node may take to pull an image.
     pub timeout: Duration,
 }
 
@@ -83,8 +91,8 @@ pub struct Storage {
     pub metadata: ObjectMeta,
     /// The image of each container, as the file names it.
     pub images: BTreeMap<String, String>,
-    /// For each service, the services whose volumes it gets through `volumes_from`, directly or
-    /// indirectly, each with whether the access is read-only.
+    /// Maps each service to the services whose volumes it gets through `volumes_from`, directly or
+    /// indirectly. The flag is true if the access is read-only.
     pub volumes_from: BTreeMap<String, BTreeMap<String, bool>>,
     /// The named volumes, by the names of their claims.
     pub named: BTreeMap<String, NamedVolume>,

@@ -1,4 +1,5 @@
-//! Fetches and sorts the leader's findings for `kontiki doctor` and `kontiki status`.
+//! Fetches and sorts findings for `kontiki doctor` and `kontiki status`. A finding is a problem
+//! that the health checks on the cluster's leader have detected.
 
 use std::cmp::Reverse;
 
@@ -12,7 +13,8 @@ use kontiki_local::words::counted;
 use crate::report::{Report, Status, with_timeout};
 
 pub const NO_LEADER: &str = "no leader answers";
-/// These checks only cause warnings, because the fault is usually the application's.
+/// `doctor` reports the errors of these checks as warnings, because the fault usually lies with an
+/// application and not with the cluster.
 const APPLICATION_CHECKS: [Check; 5] =
     [Check::WORKLOADS, Check::JOBS, Check::PODS, Check::ROUTES, Check::HTTPS];
 
@@ -21,15 +23,15 @@ pub async fn get(config: &ClientConfig) -> Result<kontiki_findings::Report> {
     sorted(with_timeout(kontiki_actions::findings::get(&ApiClient::new(config)?)).await?)
 }
 
-/// Like [`get`], without waiting for new checks.
+/// Like [`get`], but returns the leader's last report instead of waiting for new checks.
 pub async fn get_cached(config: &ClientConfig) -> Result<kontiki_findings::Report> {
     sorted(with_timeout(kontiki_actions::findings::get_cached(&ApiClient::new(config)?)).await?)
 }
 
 fn sorted(report: Option<kontiki_findings::Report>) -> Result<kontiki_findings::Report> {
     let mut report = report.context(
-        "the replica runs a release that keeps no findings. Upgrade the cluster with `kontiki \
-         upgrade`.",
+        "the replica runs an older release that does not report health findings. Upgrade the \
+         cluster with `kontiki upgrade`.",
     )?;
     report.findings.sort_by_key(|it| (it.caused_by.is_some(), Reverse(it.severity)));
     Ok(report)

@@ -60,7 +60,7 @@ async fn kubectl_version(program: &Path) -> Result<String> {
     let output = command.output().await?;
     let versions: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
     let version = text(&versions["clientVersion"]["gitVersion"]);
-    anyhow::ensure!(!version.is_empty(), "it does not print its version");
+    anyhow::ensure!(!version.is_empty(), "the program does not print its version");
     Ok(version.to_owned())
 }
 
@@ -152,7 +152,11 @@ async fn check_builtin(report: &mut Report, data_dir: &Path) {
         Err(error) => return report.skip(CHECK, &error.into()),
     };
     if let Some(problem) = builtin.config_problem() {
-        report.warn(CHECK, problem, "correct the files, and restart the node's agent");
+        report.warn(
+            CHECK,
+            problem,
+            "correct containerd's drop-in files, and restart the node's agent",
+        );
     }
     let socket = builtin.socket();
     match (containerd::check(&socket).await, builtin.current_manifest()) {
@@ -220,7 +224,8 @@ pub fn resources(report: &mut Report, local: Option<&Layout>, config_dir: &Path)
 /// `place` is for example `on server-1`.
 pub fn disk_space(report: &mut Report, place: &str, free_bytes: u64) {
     let message = format!("{} free {place}", size(free_bytes));
-    let remedy = "free space there. On a full disk, replicas refuse writes and nodes evict pods.";
+    let remedy = "free up space on that disk. On a full disk, replicas refuse writes and nodes \
+        evict pods.";
     match free_bytes {
         ..FULL_DISK_BYTES => report.error("disk", format!("only {message}"), remedy),
         FULL_DISK_BYTES..LOW_DISK_BYTES => report.warn("disk", format!("only {message}"), remedy),

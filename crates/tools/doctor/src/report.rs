@@ -106,7 +106,7 @@ impl Report {
         if self.is_printed && self.n_repeated <= MAX_PRINTED {
             finding.print();
         } else if self.is_printed && self.n_repeated == MAX_PRINTED + 1 {
-            let line = format!("{:25}and more; `kontiki doctor -o yaml` lists them all", "");
+            let line = format!("{:25}and more (`kontiki doctor -o yaml` lists them all)", "");
             println_styled!(Style::Faint.of(line));
         }
         self.findings.push(finding);

@@ -248,12 +248,14 @@ impl Files {
         if found != current {
             if found != recorded.sha256 {
                 return Ok(format!(
-                    "{shown} has been replaced meanwhile, and will run after the next restart"
+                    "{shown} was replaced by another binary during the upgrade. That binary will \
+                     run after the next restart."
                 ));
             }
             if self.replaceable_tree.as_ref().is_none_or(|tree| !path.starts_with(tree)) {
                 return Ok(format!(
-                    "{shown} is unchanged, and starts the new binary from the data directory"
+                    "{shown} is unchanged. When it is run, it starts the new binary from the data \
+                     directory."
                 ));
             }
             replace(path, &self.folder.binary(&current)).map_err(cannot("replace", path))?;

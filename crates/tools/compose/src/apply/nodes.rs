@@ -129,9 +129,10 @@ fn check_options(nodes: &[Node], project: &Project) -> Result<()> {
         }
     }
     output::warn(&format!(
-        "some nodes have {problem}. On those nodes, a service only resolves by the name of its \
-         Service, and new volumes stay empty. These settings have no effect there: host-gateway, \
-         init, ulimits, devices, stop_signal and an image's HEALTHCHECK. {advice}"
+        "some nodes have {problem}. On those nodes, a service can only be reached under the name \
+         of its Kubernetes Service, and new volumes stay empty. These settings have no effect \
+         there: host-gateway, init, ulimits, devices, stop_signal and an image's HEALTHCHECK. \
+         {advice}"
     ));
     Ok(())
 }
@@ -181,7 +182,7 @@ fn harm(service: &Service) -> Option<&'static str> {
     } else if any(|it| it.no_entrypoint) {
         Some("would run its image's entry point")
     } else if workload.name() != workload.label(NAME) {
-        Some("would not be found by its name, which may lead to another project")
+        Some("would not be found by its name, and that name might resolve to another project")
     } else {
         None
     }

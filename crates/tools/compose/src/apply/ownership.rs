@@ -1,5 +1,5 @@
-//! Moves the fields that `kontiki undo` or a rollback has written back to the field manager of
-//! `up`.
+//! Makes `compose up` the field manager of the fields that `kontiki undo` or a rollback has
+//! restored.
 //!
 //! Server-side apply only removes a field that has no other manager. Without this step, a restored
 //! environment variable would stay forever, even if the Compose file no longer has it. Fields that
@@ -17,17 +17,19 @@ use super::RESTARTED;
 use crate::cluster::Cluster;
 use crate::names::{is_workload, kind_of};
 
-/// The maximum number of attempts per object, if updates of its status cause conflicts.
+/// The maximum number of attempts to patch one object. A patch fails with a conflict if the
+/// object's status is updated at the same time.
 const MAX_ATTEMPTS: u32 = 10;
-/// The annotations that `up` does not take over. No Compose file has them, so the next apply would
-/// remove them, which would replace pods or mislead `undo`.
+/// The annotations that `up` does not take over. They never come from a Compose file, so if `up`
+/// owned them, the next apply would remove them. That would replace pods or mislead `undo`.
 const KEPT: [&str; 4] =
     [RESTARTED, "kubectl.kubernetes.io/restartedAt", RESTORED_VERSION, ROLLED_BACK_TO];
 
 /// Takes over the restored fields of a stored object, so that the next apply removes those that the
 /// Compose file lacks.
 pub(super) async fn take_back(cluster: &Cluster, mut stored: Value) -> Result<()> {
-    // A Job is replaced if it changes, and a claim is never restored.
+    // These kinds need no takeover. A changed Job is deleted and created again, and `undo` never
+    // restores a PersistentVolumeClaim.
     if matches!(kind_of(&stored), "Job" | "PersistentVolumeClaim") {
         return Ok(());
     }
@@ -82,7 +84,7 @@ fn is_taken(path: &[String], is_workload: bool) -> bool {
     !KEPT.contains(&name) && !is_workload_metadata
 }
 
-/// The paths of the members of a field set.
+/// The path of each field that a `fieldsV1` tree lists.
 fn leaves(fields: &Value) -> Vec<Vec<String>> {
     let mut found = Vec::new();
     let mut stack = vec![(Vec::new(), fields)];

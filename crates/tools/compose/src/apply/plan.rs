@@ -25,7 +25,8 @@ use crate::published;
 use crate::service::Service;
 use crate::workload::{Kind, RECORD, Workload};
 
-/// Stands for the version that a changed config or secret will get.
+/// A placeholder for the version of a changed config or secret, which is not known before the
+/// change is applied.
 const NEXT_VERSION: &str = "(next)";
 /// The fields whose values a plan hides. Compose files pass passwords in them, and plans end up in
 /// the logs of CI pipelines.
@@ -95,8 +96,9 @@ pub async fn has_changed(cluster: &Cluster, project: &Project, service: &Service
     Ok(stored.is_none_or(|it| it.annotation(SPEC_HASH) != Some(hash.as_str())))
 }
 
-/// Plans objects that are not workloads. Also returns the content version that each object will
-/// have, by kind and name.
+/// Plans objects that are not workloads. Also returns, by kind and name, the version that the
+/// content of each object will have. Pods that mount an object are replaced when this version
+/// changes.
 async fn plan_objects<'a>(
     cluster: &Cluster,
     objects: impl Iterator<Item = &'a Value>,
@@ -127,7 +129,7 @@ async fn plan_workload(
         return dry_run(cluster, &workload.to_json(), None).await;
     };
     let stored = Workload::decode(&object)?;
-    // `up` deletes such a Job and creates it again, which a dry run cannot predict.
+    // To run a Job again, `up` deletes and recreates it, which a dry run cannot predict.
     if workload.is_job() && (recreate || must_run_again(&stored, &workload)) {
         return Ok(Change { effect: Some("runs again"), ..Change::new(&object, Action::Update) });
     }
@@ -183,7 +185,8 @@ fn compare(stored: &Value, new: &Value) -> Change {
     let is_config = kind_of(stored) == "ConfigMap";
     for Difference { path, old, new } in &mut differences {
         let texts = Vec::from_iter(old.iter().chain(&*new).map(|it| match it {
-            // An annotation may be JSON.
+            // Search strings without escaping them, because an annotation may hold JSON with a
+            // hidden field.
             Value::String(text) => text.clone(),
             other => other.to_string(),
         }));

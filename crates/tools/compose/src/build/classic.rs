@@ -38,14 +38,15 @@ pub(super) async fn run(build: &Build, flags: &[Flag]) -> Result<()> {
     let (file, dockerfile) = tokio::task::spawn_blocking(pack_into_file).await??;
     let print = |text: &str| {
         if !build.is_quiet {
-            // The builder colours what commands write to standard error.
+            // Remove the colour codes that the builder puts around the standard error of build
+            // commands.
             print!("{}", text.replace("\x1b[91m", "").replace("\x1b[0m", ""));
         }
     };
     let archive = images::stream_open_file(file.into());
     engine.build(BuildSpec { dockerfile, ..spec }, archive, print).await.context(
-        "the engine's classic builder failed (it was used because there is no `docker` command, \
-         and has neither BuildKit's features nor your registry logins)",
+        "the engine's classic builder failed (without a `docker` command, builds can use neither \
+         BuildKit's features nor your registry logins)",
     )
 }
 
@@ -76,8 +77,8 @@ fn to_spec(flags: &[Flag]) -> Result<BuildSpec> {
 
 /// Writes a context as a tar archive, and returns the path of the Dockerfile in it.
 fn pack(context: &Path, dockerfile: &Dockerfile, out: impl Write) -> Result<String> {
-    // A Compose file from standard input with the context `.` resolves to the root directory of
-    // Kontiki's own container. Refuse to send that.
+    // If the Compose file comes from standard input, the context `.` resolves to the root directory
+    // of Kontiki's own container. Refuse to send that directory.
     ensure!(
         context.parent().is_some(),
         "the context is /, the root directory. Set `build.context` to the directory that has the \
@@ -108,7 +109,8 @@ fn pack(context: &Path, dockerfile: &Dockerfile, out: impl Write) -> Result<Stri
     }
     if name.is_none() {
         // Add an ignore file that names the added Dockerfile, so that the engine hides it from
-        // `COPY`. The ignore file also names itself, unless it is part of the user's context.
+        // `COPY`. If the user's context has no visible ignore file, the added one also lists
+        // itself, so that it is hidden too.
         let is_visible = is_listed(IGNORE_FILE);
         let own = if is_visible { read(&context.join(IGNORE_FILE))? } else { IGNORE_FILE.into() };
         let patterns = [&own, b"\n".as_slice(), ADDED_DOCKERFILE.as_bytes()].concat();
@@ -125,8 +127,9 @@ fn list(context: &Path, ignored: &Patterns) -> Result<Vec<PathBuf>> {
     let mut directories = vec![context.to_owned()];
     while let Some(directory) = directories.pop() {
         let entries = match fs::read_dir(&directory) {
-            // An ignored directory is only searched for exceptions to the ignore rules. It may
-            // belong to another user, as the data directory of a database does.
+            // Skip an ignored directory that cannot be read, such as a database's data directory
+            // that belongs to another user. It was only opened to look for exceptions to the ignore
+            // rules.
             Err(error)
                 if error.kind() == ErrorKind::PermissionDenied && ignored.matches(&directory) =>
             {

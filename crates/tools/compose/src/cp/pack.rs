@@ -14,7 +14,8 @@ use crate::exec::INPUT_BYTES;
 /// contents of the directory. Links are not followed.
 pub fn write(writer: impl Write, root: &Path, name: &Path) -> Result<()> {
     // Dropping a builder writes the end of the archive, so a failed copy would look complete to the
-    // reader. After a failure, the gate is closed to prevent that.
+    // reader. To prevent that, the builder writes through a `Gate`, which rejects all writes after
+    // a failure.
     let mut writer = Gate { inner: BufWriter::with_capacity(INPUT_BYTES, writer), is_open: true };
     let mut archive = Builder::new(&mut writer);
     let mut pending = vec![(root.to_owned(), name.to_owned())];

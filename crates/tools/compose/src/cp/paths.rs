@@ -81,7 +81,8 @@ fn requires_directory(path: &str) -> bool {
 pub struct Source {
     pub path: PathBuf,
     is_directory: bool,
-    /// The name of its copy within a directory; empty if only a directory's contents are copied.
+    /// The name that the copy gets if the destination is a directory. Empty if only the contents of
+    /// a source directory are copied.
     name: PathBuf,
 }
 
@@ -103,7 +104,7 @@ impl Source {
         Ok(Self { path, is_directory, name })
     }
 
-    /// The directory in which `tar` runs, and the member that it packs.
+    /// The directory in which `tar` runs, and the name of the file or directory that it packs.
     pub fn split(&self) -> (&Path, &Path) {
         match (self.path.parent(), self.path.file_name()) {
             (Some(parent), Some(name)) if !self.name.as_os_str().is_empty() => {

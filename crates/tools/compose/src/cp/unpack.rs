@@ -1,8 +1,8 @@
 //! Unpacks a tar archive from a container. The container may be hostile, so the archive is not
 //! trusted.
 //!
-//! Nothing is written outside of the destination: names must lie within the member that was asked
-//! for, and no symbolic link below the destination is followed.
+//! Nothing is written outside of the destination: each entry must lie within the file or directory
+//! that was requested, and no symbolic link below the destination is followed.
 
 use std::cell::Cell;
 use std::fs::{self, Permissions};
@@ -14,14 +14,14 @@ use anyhow::{Context as _, Result, bail, ensure};
 use kontiki_io::output;
 use tar::{Archive, Entry, EntryType};
 
-/// The limit for the headers of one entry, whose long names and attributes are held in memory. It
-/// also applies to the padding after the last entry.
+/// The size limit for the headers of one entry. It is needed because long names and attributes are
+/// held in memory. The limit also applies to the padding after the last entry.
 const MAX_HEADER_BYTES: u64 = 1 << 20;
 /// The permissions that a directory needs while it is filled.
 const OWNER_ACCESS: u32 = 0o700;
 
-/// Unpacks the archive's `member` into `directory` as `name`. With an empty name, the directory
-/// gets the member's contents.
+/// Unpacks `member`, the requested file or directory in the archive, into `directory` as `name`. If
+/// `name` is empty, the contents of `member` go directly into `directory`.
 pub fn read(reader: impl Read, member: &Path, directory: &Path, name: &Path) -> Result<()> {
     let left = Cell::new(MAX_HEADER_BYTES);
     let mut archive = Archive::new(Limited { inner: reader, left: &left });

@@ -1,5 +1,5 @@
 //! Decides how an update replaces the pods of a service. This follows `deploy.update_config`. A
-//! service with a domain gets a rolling update by default.
+//! service with a domain (`x-domain`) gets a rolling update by default.
 
 use anyhow::Result;
 use k8s_openapi::api::core::v1::Volume;
@@ -11,9 +11,9 @@ use crate::mapping::Mapping;
 use crate::pod::Pod;
 
 pub const KEY: &str = "deploy.update_config";
-/// How many new pods start at once for a service that has a domain but no `update_config`. With
-/// two, the usual pair of replicas is replaced in one round. No capacity is lost, because an old
-/// pod only stops after a new one is ready.
+/// How many new pods start at once for a service that has a domain but no `update_config`. Most
+/// such services have two replicas, so both can be replaced at the same time. No capacity is lost,
+/// because an old pod only stops after a new one is ready.
 const DEFAULT_SURGE: i32 = 2;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -57,8 +57,8 @@ impl Config {
 }
 
 impl Rolling {
-    /// Returns `None` if all old pods stop before new ones start. That is Compose's default, and
-    /// lets a new container get the address of the old one.
+    /// Returns `None` if all old pods stop before new ones start. That is Compose's default, and it
+    /// lets a new container reuse the IP address of the old container.
     pub fn choose(
         config: Option<&Config>,
         has_domain: bool,

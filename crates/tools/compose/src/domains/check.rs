@@ -1,8 +1,7 @@
-//! Waits until the URLs of a project answer over HTTPS, or says why one does not.
+//! Waits until the URLs of a project answer over HTTPS, or reports why a URL does not answer.
 //!
-//! ```text
-//! the service is ready ─▶ the name leads here ─▶ its certificate is stored ─▶ a request reaches a pod
-//! ```
+//! The check has four steps: the service becomes ready, the host name resolves to the cluster, the
+//! certificate is issued, and a request reaches a pod through the ingress proxy.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -34,10 +33,10 @@ use crate::service::Condition;
 use crate::workload::Kind;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// An obstacle is only shown after it has lasted this long, so that brief ones are not shown.
+/// How long a problem must last before the user is told about it. Brief problems are normal.
 const NOTE_DELAY: Duration = Duration::from_secs(3);
-/// The bodies of the proxy's own 308 and 404 responses. They tell the proxy from other servers and
-/// from pods.
+/// The bodies of the proxy's own 308 and 404 responses. They distinguish a response of the proxy
+/// from that of a pod or another server.
 const PROXY_REDIRECT: &str = "redirecting to the URL in the Location header";
 const PROXY_NOT_FOUND: &str = "no Ingress or route matches this host and path";
 
@@ -54,7 +53,7 @@ pub(super) enum Stage {
     NotServed,
     /// The name does not lead to the cluster.
     Dns,
-    /// The issuer has yet to store the certificate.
+    /// The certificate has not been issued yet.
     Issuing,
     /// The issuer has failed, or refuses to issue the certificate.
     NotIssued,
@@ -66,8 +65,8 @@ impl Stage {
     /// How long an obstacle at this stage may last before the check fails.
     fn timeout(self) -> Duration {
         match self {
-            // A failure of the issuer gets some time too, because its event may be from an earlier
-            // attempt.
+            // Do not fail at once on `NotIssued`. The Event that reports the failure may be from an
+            // earlier attempt to issue the certificate.
             Self::Dns | Self::NotIssued => Duration::from_secs(10),
             Self::NotServed | Self::Request => Duration::from_secs(60),
             Self::Issuing => Duration::MAX,
@@ -86,7 +85,7 @@ pub(super) struct Status {
     pub addresses: Vec<IpAddr>,
     /// The CAs that verify the certificate; `None` while there is no certificate.
     pub trust: Option<Trust>,
-    /// The issuer's newest event about the certificate.
+    /// The progress of issuing the certificate, according to the issuer's newest Event.
     pub order: Option<Obstacle>,
     /// For a local cluster, the address at which its proxy serves HTTPS, or why it does not.
     pub listener: Option<Result<SocketAddr, String>>,
@@ -225,8 +224,9 @@ async fn read_status(cluster: &Cluster, domain: &Domain, route: &Route) -> Resul
             break;
         }
     }
-    // Select events by name and not by UID. The issuer's pause after a failure outlasts `down`, so
-    // the event may belong to an earlier Ingress of the same name.
+    // Select events by name and not by UID. After a failure, the issuer waits before it tries
+    // again, even if the Ingress is deleted and recreated. The relevant event may therefore belong
+    // to an earlier Ingress of the same name.
     let path = format!(
         "/api/v1/namespaces/{namespace}/events?fieldSelector=involvedObject.kind%3DIngress,involvedObject.name%3D{}",
         domain.name()
@@ -327,9 +327,10 @@ pub(super) async fn try_route(
     Err(Stage::Request.with(format!("{url} {cause}{refusal}")))
 }
 
-/// Checks that a name leads to the cluster. It does if it resolves to an address of the cluster, or
-/// if the proxy answers under it, as it does behind NAT or a load balancer. A valid certificate is
-/// no proof, because it could come from the server that the site is moving away from.
+/// Checks that a name leads to the cluster. That is the case if the name resolves to an address of
+/// the cluster, or if a request to the name reaches the cluster's proxy, for example through NAT or
+/// a load balancer. A valid certificate is no proof, because it could come from the site's previous
+/// server.
 async fn check_dns(
     network: &impl Network,
     Route { name, path, .. }: &Route,

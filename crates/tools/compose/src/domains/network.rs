@@ -21,8 +21,8 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use url::{Position, Url};
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
-/// The proxy reports an unreachable pod after 5 s. The timeout is longer, so that the user sees
-/// that report.
+/// The ingress proxy answers with an error if it cannot reach a pod within 5 s. This timeout is
+/// longer, so that the user sees that error.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Only short bodies are read. The proxy's own responses have one short line.
 const MAX_TEXT_BYTES: usize = 256;

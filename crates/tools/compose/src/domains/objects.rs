@@ -1,5 +1,5 @@
-//! Builds the Service, the Ingress and the PodDisruptionBudget of a domain. Also has the pod
-//! settings that let an update replace pods without a failed request.
+//! Builds the Service, the Ingress and the PodDisruptionBudget for a Compose service with
+//! `x-domain`. Also adjusts the service's pods, so that no request fails during an update.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,13 +21,15 @@ use super::{Domain, Drain};
 use crate::fields::{Labels, selector, set_annotation};
 use crate::ports::tcp_ports;
 
-/// The kinds that [`Domain::objects`] returns. No other shared object of a project has them.
+/// The kinds that [`Domain::objects`] returns. In `Project::shared`, only the objects of domains
+/// have these kinds.
 pub const KINDS: [&str; 3] = ["Service", "Ingress", "PodDisruptionBudget"];
 /// How long a pod keeps serving after its deletion, so that every proxy has time to stop sending it
 /// requests.
 pub const STOP_DELAY_SECONDS: i64 = 5;
-/// The annotations of the Ingress. The first redirects HTTP to HTTPS. It also makes the proxy
-/// behave like nginx, which buffers uploads, so the second turns that buffering off.
+/// The annotations of the Ingress. The first redirects HTTP to HTTPS. As a side effect, that nginx
+/// annotation makes the proxy buffer uploads, as nginx does. The second annotation turns the
+/// buffering off.
 const ANNOTATIONS: [(&str, &str); 2] = [
     ("nginx.ingress.kubernetes.io/ssl-redirect", "true"),
     ("nginx.ingress.kubernetes.io/proxy-request-buffering", "off"),
@@ -119,8 +121,8 @@ pub fn paths(ingress: &Ingress) -> impl Iterator<Item = (&str, &str)> {
 /// Keeps the pod unready until a port accepts connections.
 ///
 /// This uses a startup probe, because a readiness probe would replace the image's `HEALTHCHECK`,
-/// which only the node knows. The probe never gives up, because Compose does not restart a
-/// container for being unhealthy.
+/// which only the node knows. The failure threshold is the maximum, so that the probe never causes
+/// a restart: Compose does not restart a container for being unhealthy.
 pub fn wait_for_port(pod: &mut PodSpec, port: u16) {
     let action = TCPSocketAction { port: IntOrString::Int(port.into()), host: None };
     if let Some(container) = pod.containers.first_mut() {
@@ -146,8 +148,8 @@ pub fn spread(pod: &mut PodSpec, labels: &Labels) {
 }
 
 /// Adds a pause before the containers get their stop signal. Containers with their own `pre_stop`
-/// hook get none. The pause counts towards the grace period, so the grace period is extended by the
-/// same time.
+/// hook get no pause. The pause counts towards the grace period, so the grace period is extended by
+/// the same time.
 pub fn delay_stop(pod: &mut PodSpec, seconds: i64) {
     let mut added_seconds = 0;
     for container in &mut pod.containers {

@@ -16,8 +16,8 @@ const DEFAULT_PORT: u16 = 80;
 /// The maximum number of routes per service. Each name needs its own certificate, and Let's Encrypt
 /// issues only 50 a week for a domain.
 pub(super) const MAX_ROUTES: usize = 32;
-/// A DNS name has at most 253 bytes. This leaves room for the suffix `.localhost`, and for what the
-/// name of the TLS Secret adds.
+/// A DNS name has at most 253 bytes. This lower limit leaves room for the suffix `.localhost`, and
+/// for the characters that are added to form the name of the TLS Secret.
 const MAX_NAME_BYTES: usize = 220;
 /// The limit for a path, and for a name before its conversion to ASCII.
 const MAX_TEXT_BYTES: usize = 1024;
@@ -47,7 +47,7 @@ pub fn take(service: &mut Mapping<'_>, ports: &BTreeSet<u16>) -> Result<Vec<Rout
 }
 
 /// Fails with `reason` if the keys contain `x-domain` or a misspelling of it. Compose ignores
-/// unknown extensions, but a misplaced or misspelled `x-domain` would take the site down.
+/// unknown extensions, but ignoring a misplaced or misspelled `x-domain` would take the site down.
 pub fn refuse(keys: &Mapping<'_>, reason: &str) -> Result<()> {
     let is_domain = |key: &&str| {
         let letters: String = key.chars().filter(char::is_ascii_alphanumeric).collect();

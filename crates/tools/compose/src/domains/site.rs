@@ -1,9 +1,9 @@
-//! Adapts the domains of a project to the cluster, and refuses domains that the cluster would not
-//! serve. This happens before anything is changed.
+//! Adapts the domains (`x-domain`) of a project to the cluster, and refuses domains that the
+//! cluster would not serve. This happens before anything is changed.
 //!
 //! A user who has rights in only one namespace can read neither the cluster settings nor the
-//! Ingresses of other namespaces. The checks therefore use the warnings of a dry run, which reveal
-//! both.
+//! Ingresses of other namespaces. The checks therefore submit each Ingress as a dry run. The
+//! server's warnings reveal a missing certificate issuer, and conflicts with other namespaces.
 
 use std::collections::BTreeSet;
 
@@ -24,16 +24,18 @@ use crate::service::Service;
 
 /// The label of the nodes that `kontiki start` runs.
 const LOCAL_CLUSTER: &str = "kontiki.io/local-cluster";
-/// How long the only pod of a service keeps serving after its deletion. Proxies use a terminating
-/// pod while there is no other, so the next pod has this long to become ready.
+/// How long a pod keeps serving after its deletion if the service has only one replica. The ingress
+/// proxies send requests to a terminating pod while no other pod is ready, so the replacement has
+/// this long to become ready.
 const OVERLAP_SECONDS: i64 = 20;
 /// Phrases that identify the server's warnings about an Ingress. Warnings have no code to match.
 const RESERVED: &str = "is reserved for other namespaces";
 const SHARED: &str = "is also used by";
 const NO_SECRET: &str = "does not exist; until it does";
 
-/// Whether `kontiki start` created the cluster. The label of the nodes decides. A loopback address
-/// of the API may be the end of a tunnel, so the address only decides if the user sees no nodes.
+/// Whether `kontiki start` created the cluster. This is decided by the nodes' label. If the user
+/// can see no nodes, a loopback address of the API counts as local. That is less reliable, because
+/// the address may be a tunnel to a remote cluster.
 pub async fn is_local_cluster(cluster: &Cluster) -> Result<bool> {
     let nodes = cluster.nodes().await?.map(Node::decode_items).transpose()?;
     Ok(match nodes.filter(|nodes| !nodes.is_empty()) {
@@ -52,7 +54,7 @@ pub async fn prepare(cluster: &Cluster, project: &mut Project) -> Result<()> {
     project.shared.retain(|it| !KINDS.contains(&kind_of(it)));
     let Some(first) = first else { return Ok(()) };
     let is_local = is_local_cluster(cluster).await?;
-    // A local cluster with an ACME issuer is used as a public server.
+    // A local cluster with an ACME issuer is treated like a public cluster.
     let site = if is_local && !has_acme_issuer(cluster, first).await? {
         Site::Local
     } else {
@@ -106,13 +108,14 @@ pub(super) fn adapt(service: &mut Service, site: Site, is_drained: bool) -> Resu
         Drain::Overlap => {
             objects::delay_stop(service.workload.pod_spec_mut(), OVERLAP_SECONDS);
             Some(format!(
-                "with one replica, a drain of its node fails requests unless the next container \
-                 is ready within {OVERLAP_SECONDS} s. To avoid that, set `deploy.replicas: 2`."
+                "with one replica, requests fail when the service's node is drained, unless the \
+                 replacement container is ready within {OVERLAP_SECONDS} s. To avoid that, set \
+                 `deploy.replicas: 2`."
             ))
         }
         Drain::Interrupted => Some(
-            "requests fail while the service's node is drained, because its containers are tied \
-             to a node or must not overlap"
+            "requests fail while the service's node is drained, because its containers are tied to \
+             a node or cannot run side by side"
                 .to_owned(),
         ),
         Drain::OneAtATime | Drain::Unaffected => None,
@@ -127,7 +130,7 @@ async fn has_acme_issuer(cluster: &Cluster, domain: &Domain) -> Result<bool> {
     match response.code {
         404 => Ok(false),
         // The user may not read the settings, so try an Ingress with a missing Secret. The server
-        // warns about that unless the settings name an issuer.
+        // only warns about the missing Secret if no issuer is configured.
         403 => {
             let mut ingress = domain.ingress();
             for tls in ingress.spec.iter_mut().flat_map(|it| it.tls.iter_mut().flatten()) {
@@ -156,9 +159,9 @@ async fn dry_run(cluster: &Cluster, ingress: &Ingress) -> Result<Vec<String>> {
 /// the Ingresses in the namespace that do not belong to the project, and `warnings` come from the
 /// dry run.
 ///
-/// Returns the conflicts over hosts that the project already serves, which are listed in `served`.
-/// These conflicts are not errors, because anybody could otherwise block updates of the project by
-/// claiming its host.
+/// A conflict over a host that the project already serves (listed in `served`) is returned instead
+/// of causing an error. Otherwise anybody could block updates of the project by creating an Ingress
+/// for the same host.
 pub(super) fn check(
     domain: &Domain,
     others: &[&Ingress],

@@ -11,8 +11,8 @@ use kontiki_client::error::reason_of;
 use kontiki_client::typed::{self, Decode as _};
 use kontiki_local_engine::images::{self, LocalImage};
 
-/// Copies a local image to the nodes. Fails if a node that [`needs_copy`] does not get it, because
-/// that node would start an older image of the same name.
+/// Copies a local image to the nodes. Fails if the copy to a node fails and [`needs_copy`] is true
+/// for that node, because the node would start an older image of the same name.
 pub(super) async fn to_nodes(client: &ApiClient, nodes: &[String], image: &str) -> Result<()> {
     let local = LocalImage::find(image).await?;
     let results: Vec<Result<String>> =
@@ -45,7 +45,8 @@ fn check_copies(names: &[String], results: Vec<Result<String>>, nodes: &[Node]) 
     Ok(())
 }
 
-/// A node that is not ready gets no pods, and a stock kubelet only gets images from registries.
+/// Whether a node must receive the image. A node that is not ready need not, because it gets no
+/// pods. A stock kubelet need not either, because it only gets images from registries.
 fn needs_copy(node: &Node) -> bool {
     typed::is_node_ready(node) && !runs_stock_kubelet(node)
 }

@@ -1,5 +1,6 @@
-//! Reads and writes the references to uploaded images in a pod template. A container refers to such
-//! an image by its content, so an annotation remembers the name that the Compose file uses.
+//! Reads and writes the references to uploaded images in a pod template. A container refers to an
+//! image that was uploaded to the cluster by a digest of its content. An annotation records the
+//! image's name from the Compose file.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,8 @@ use crate::workload::Workload;
 const IMAGE_NAMES: &str = "kontiki.io/compose-images";
 const ARCHITECTURE_LABEL: &str = "kubernetes.io/arch";
 
-/// Finds the stored workload that corresponds to a converted one.
+/// Finds the workload in the cluster that has the same name as `converted`, which was generated
+/// from the Compose file.
 pub(super) fn workload<'a>(existing: &'a Existing, converted: &Workload) -> Option<&'a Workload> {
     existing.workloads.iter().find(|it| it.name() == converted.name())
 }
@@ -50,7 +52,7 @@ pub(super) fn is_uploaded(stored: &Workload, container: &str, name: &str) -> boo
         && image(stored, container).and_then(ClusterImage::parse).is_some()
 }
 
-/// Makes a container run an uploaded image in place of the one that it names.
+/// Makes a container run an uploaded image instead of the image from the Compose file.
 pub(super) fn set(
     workload: &mut Workload,
     container: &str,
@@ -60,7 +62,7 @@ pub(super) fn set(
     let mut names = names(workload.pod_metadata_mut());
     for own in workload.pod_spec_mut().containers.iter_mut().filter(|it| it.name == container) {
         names.extend(own.image.replace(image.to_string()).map(|name| (own.name.clone(), name)));
-        // With `Never`, a node could not get the image from another one.
+        // With `Never`, a node could not get the image from another node.
         own.image_pull_policy = Some("IfNotPresent".to_owned());
     }
     set_annotation(workload.pod_metadata_mut(), IMAGE_NAMES, &json!(names).to_string());
@@ -91,9 +93,10 @@ pub(super) fn require_architecture(workload: &mut Workload, architecture: &str) 
     Ok(())
 }
 
-/// Records the IDs of the copied images in the pod template. If nothing was copied and the image
-/// names are unchanged, the earlier record stays. Otherwise `up` on a machine that lacks the images
-/// would replace the containers.
+/// Records the IDs of the images that were copied to the nodes. They go into the pod template, so
+/// that a new image causes a rollout. If nothing was copied and the image names are unchanged, the
+/// earlier record stays. Otherwise `up` on a machine that lacks the images would replace the
+/// containers.
 pub(super) fn set_copied_ids(workload: &mut Workload, stored: Option<&Workload>, ids: &[&str]) {
     let is_unchanged = |stored: &&Workload| {
         workload.containers().iter().all(|it| image(stored, &it.name) == it.image.as_deref())

@@ -1,5 +1,6 @@
-//! Moves images from the local Docker Engine to the cluster, for the duration of one command. Each
-//! image is uploaded or copied only once.
+//! Sends images from the local Docker Engine to the cluster. Normally an image is uploaded to the
+//! cluster's image store. If the cluster cannot store images, the image is copied to each node
+//! under its name. One command sends each image only once.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -171,7 +172,8 @@ impl<'a> Provider<'a> {
         }
         let failed = || format!("failed to upload {name}");
         let outgoing = Outgoing::from_engine(self.engine()?, image).await.with_context(failed)?;
-        // All images are named after the project, so services with the same build share one.
+        // The reference contains the project's name and not the service's, so services with the
+        // same build share one uploaded image.
         let reference =
             outgoing.reference(&self.cluster.namespace, &self.cluster.existing.label)?;
         if !self.is_dry_run {

@@ -11,7 +11,7 @@ pub(super) enum Source {
     Deployed,
 }
 
-/// The image that the local engine has under the name from the file.
+/// Describes the image in the local Docker Engine that has the name given in the Compose file.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Local {
     /// False for every image that the project builds, even if it was pushed to a registry.
@@ -27,7 +27,7 @@ pub(super) struct Facts {
     pub is_uploaded: bool,
     /// Whether `pull_policy: always` applies.
     pub is_pulled_by_nodes: bool,
-    /// Whether only an upload can fulfil `--pull`, even for an image from a registry.
+    /// Whether the `--pull` flag requires an upload, even if the image came from a registry.
     pub needs_upload: bool,
 }
 
@@ -35,9 +35,9 @@ pub(super) fn choose(facts: Facts) -> Source {
     match facts.local {
         _ if facts.is_pulled_by_nodes => Source::Name,
         Some(Local { is_from_registry: false, .. }) => Source::Upload,
-        // Keep uploading an image that was uploaded before. Switching back to its name would
-        // replace the containers after a mere `docker push`, and the nodes may have an older image
-        // under that name.
+        // If the container already runs an uploaded image, keep uploading, even if the image is now
+        // in a registry too. Otherwise a mere `docker push` would change the image reference and
+        // replace the containers. The nodes might also have an older image under that name.
         Some(Local { can_run: true, .. }) if facts.is_uploaded || facts.needs_upload => {
             Source::Upload
         }
@@ -72,7 +72,8 @@ mod tests {
         assert_eq!(uploaded(Facts::default()), Source::Deployed);
         assert_eq!(uploaded(with_local(true, false)), Source::Deployed);
         assert_eq!(uploaded(with_local(true, true)), Source::Upload);
-        // The upload is then refused, because the user has built for the wrong architecture.
+        // The user has built this image for the wrong architecture. It is chosen for upload, so
+        // that a later check reports the mistake.
         assert_eq!(uploaded(with_local(false, false)), Source::Upload);
     }
 }

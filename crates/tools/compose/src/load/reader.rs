@@ -62,15 +62,15 @@ impl<'a> Reader<'a> {
     pub fn spend(&self, values: usize, text_bytes: usize) -> Result<()> {
         if add(&self.values, values) > MAX_VALUES {
             bail!(
-                "the project expands to more than {MAX_VALUES} values. Look for aliases or \
-                 includes that multiply each other."
+                "the project expands to more than {MAX_VALUES} values. Look for nested aliases or \
+                 includes that repeat the same content many times."
             );
         }
         if add(&self.text_bytes, text_bytes) > MAX_TEXT_BYTES {
             let limit = MAX_TEXT_BYTES >> 20;
             bail!(
-                "the project expands to more than {limit} MiB. Look for aliases or variables that \
-                 multiply each other."
+                "the project expands to more than {limit} MiB. Look for nested aliases or \
+                 variables that repeat the same text many times."
             );
         }
         Ok(())
@@ -105,8 +105,8 @@ impl<'a> Reader<'a> {
         let read = || {
             if add(&self.reads, 1) > MAX_READS {
                 bail!(
-                    "the project reads more than {MAX_READS} files. Look for includes that \
-                     multiply each other."
+                    "the project reads more than {MAX_READS} files. Look for nested includes that \
+                     read the same files many times."
                 );
             }
             let source: Box<dyn Read> = if path == Path::new(STDIN) {

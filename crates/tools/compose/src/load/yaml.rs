@@ -226,7 +226,8 @@ impl<'a> Expansion<'a> {
         for (key, value) in bases.into_iter().flat_map(tree::into_fields) {
             if seen.contains(key.as_str()) && !fields.contains_key(&key) {
                 self.reader.warn(format!(
-                    "{}: as in Compose, !reset does not remove what << merges in. Use !override.",
+                    "{}: as in Compose, !reset does not remove a key that is inherited through the \
+                     merge key <<. Use !override.",
                     tree::join(&self.place(), &key)
                 ));
             }

@@ -17,7 +17,7 @@ use crate::names::{kind_of, name_of, unique_name};
 use crate::project::Project;
 use crate::shared;
 
-/// Annotation of the claims of anonymous volumes, which do not outlast `down`.
+/// The annotation that marks the claim of an anonymous volume. `down` deletes such claims.
 const ANONYMOUS: &str = "kontiki.io/compose-anonymous";
 
 pub fn is_anonymous(claim: &Value) -> bool {

@@ -3,8 +3,8 @@
 //!
 //! | source of the mount | what it becomes |
 //! |---|---|
-//! | configuration of the project | a copy in a Secret, which is called "shipping" it |
-//! | an empty data directory of the project | a claim |
+//! | configuration files of the project | a copy in a Secret (the files are "shipped") |
+//! | an empty data directory of the project | a PersistentVolumeClaim |
 //! | a data directory of the project that has files | an error |
 //! | a directory of the project that a node already has | that directory of the node |
 //! | any other absolute path | that path of the node |
@@ -37,11 +37,11 @@ use crate::shared::{self, Shared};
 
 /// The type of a mount whose source is a key of [`Shared::shipped`].
 pub const SHIPPED: &str = "shipped";
-/// The annotation that names the bind source whose files a claim holds. The ConfigMaps that record
-/// paths on nodes have it too.
+/// The annotation that names the bind source whose files a claim holds. It is also set on the
+/// ConfigMaps that record which nodes have a directory (see [`pins`](super::pins)).
 pub const SOURCE: &str = "kontiki.io/compose-source";
 
-/// Tells paths that belong to the project from paths that belong to a node.
+/// Distinguishes paths that belong to the project from paths that belong to a node.
 pub struct LocalPaths {
     pub folder: PathBuf,
     /// See [`Loaded::relative_paths`](crate::Loaded::relative_paths).
@@ -77,7 +77,8 @@ struct Bind {
     is_empty: bool,
 }
 
-/// A bind source in which services keep data, and where that data is in the cluster.
+/// The source of a bind mount in which services keep data, together with the location of that data
+/// in the cluster.
 struct DataRoot<'a> {
     bind: &'a Bind,
     /// The path on the node; `None` if the data is in a claim.
@@ -144,7 +145,8 @@ impl Resolver<'_> {
         on_nodes.collect()
     }
 
-    /// The sources that hold data, without those that lie within another such source.
+    /// The sources that hold data. A source is left out if it lies within another source in the
+    /// list.
     fn data_roots<'a>(&self, binds: &'a [Bind]) -> Vec<DataRoot<'a>> {
         let mut all: Vec<DataRoot<'_>> = binds.iter().filter_map(|it| self.data_root(it)).collect();
         // If one of several mounts of a source already uses a path on a node, that path wins.
@@ -158,8 +160,9 @@ impl Resolver<'_> {
                 roots.push(root);
             }
         }
-        // A source within a claim may still use its earlier path on a node. Put inner sources
-        // first, so that this path takes precedence.
+        // An inner directory may still use the path on a node that an earlier `up` gave it,
+        // although its parent directory is in a claim. Put inner directories first, so that this
+        // path takes precedence.
         roots.reverse();
         roots
     }
@@ -220,9 +223,9 @@ impl Resolver<'_> {
         let (key, within) = found.unwrap_or_else(|| (root.bind.name(), PathBuf::new()));
         let claim = self.object_name(&key);
         let source = &root.bind.source;
-        // The source has files now, but its claim was created empty. For a data directory that is
-        // fine, because a local cluster may have filled it. Configuration comes from the user, who
-        // expects it to be sent.
+        // Check for a source that was empty when its claim was created, but has files now. That is
+        // fine for a data directory, because a local cluster may have written the files. It is an
+        // error for configuration, because the user expects those files to reach the nodes.
         ensure!(
             is_empty || !has_claim || source.is_dir() && !is_configuration(root.bind),
             "{key} was empty at first, so it became the PersistentVolumeClaim {claim}. It has \
@@ -313,9 +316,9 @@ fn is_configuration(bind: &Bind) -> bool {
         && !DATA.iter().any(|it| target.starts_with(it))
 }
 
-/// Translates the project's paths when this command runs in a container. Each path becomes the path
-/// on the engine's host that is mounted there. Returns a message for each path that has no such
-/// mount.
+/// Translates the project's paths to paths on the Docker Engine's host. This is needed when this
+/// command runs in a container, and `mounts` are the mounts of that container. Returns a message
+/// for each path that is not mounted from the host.
 pub fn leave_container(
     services: &mut [Service],
     mounts: &[SystemMount],

@@ -31,7 +31,7 @@ const VOLUME_LABEL: &str = "com.docker.compose.volume";
 const SERVICE_LABEL: &str = "com.docker.compose.service";
 const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 
-/// Annotation of a claim with the state of its copy.
+/// The annotation of a claim that says whether the copy into it has started or is complete.
 const COPY: &str = "kontiki.io/compose-copy";
 const STARTED: &str = "started";
 const COMPLETE: &str = "complete";
@@ -80,8 +80,8 @@ pub async fn prepare(
             let label = &cluster.existing.label;
             for Successor { volume, claim, .. } in found {
                 if unused.contains(claim.as_str()) {
-                    // The remedy deletes one-off pods too, because they keep a claim in use even
-                    // after they have exited.
+                    // The suggested commands also delete the pods of `compose run`, because they
+                    // keep a claim in use even after they have exited.
                     output::warn(&format!(
                         "the volume {claim} starts without the files of the Docker volume \
                          {volume}. To get them, run `kontiki compose rm --stop`, `kubectl delete \

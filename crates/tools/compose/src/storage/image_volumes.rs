@@ -1,9 +1,10 @@
 //! Creates an anonymous volume for each `VOLUME` of an image that the Compose file does not mount,
 //! as Docker does.
 //!
-//! Two kinds of containers get no such volume: replicas, which cannot each have a claim, and
-//! containers that an earlier version created. Replacing them would lose their files, so `up`
-//! refuses to replace them while they have files at such a path.
+//! Two kinds of containers have no such volume. The containers of a service with several replicas
+//! cannot each have a claim, and containers that an earlier version of Kontiki created never got a
+//! claim. Replacing such a container would lose its files, so `up` refuses to replace it while it
+//! has files in a `VOLUME` path.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -39,10 +40,10 @@ use crate::service::Service;
 use crate::shared::claim_source;
 use crate::workload::{Kind, Record, Workload};
 
-/// Annotation of a workload with the [`ImageVolumes`] of its containers.
+/// The annotation of a workload that records the [`ImageVolumes`] of its containers.
 const ANNOTATION: &str = "kontiki.io/compose-image-volumes";
-/// Images declare these paths as volumes for temporary files. Keeping such files is not worth an
-/// interrupted or refused update.
+/// Images declare these paths as volumes for temporary files. `up` neither interrupts a service nor
+/// refuses an update in order to keep such files.
 const TEMPORARY: [&str; 5] = ["/run", "/tmp", "/var/cache", "/var/run", "/var/tmp"];
 const CONCURRENT_PROBES: usize = 8;
 const LIST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -79,8 +80,8 @@ pub async fn prepare(
     let mut refusals = Vec::new();
     for (idx, service) in project.services.iter().enumerate().filter(|it| !request.renews(it.1)) {
         for container in service.workload.containers() {
-            // A workload of an earlier version has no record. Assume that its image has the same
-            // volumes as the new one.
+            // A workload that an earlier version created lacks the annotation. Assume that its
+            // image has the same volumes as the new image.
             let current = recorded.get(&container.name).filter(|it| !it.image.is_empty());
             let paths = &current.unwrap_or(&found[&container.name]).paths;
             let checked = check_replicas(cluster, api, service, container, paths).await;
@@ -122,8 +123,8 @@ struct Finder<'a> {
 }
 
 impl Finder<'_> {
-    /// Finds the `VOLUME`s of a container's image. Asks the local engine first, then the record of
-    /// the workload, and then a node.
+    /// Finds the `VOLUME`s of a container's image. Asks the local engine first, then the workload's
+    /// annotation, and then a node.
     async fn find(
         &self,
         service: &Service,
@@ -179,7 +180,7 @@ fn is_single(workload: &Workload) -> bool {
     }
 }
 
-/// Fails if a current container has files at one of `paths` that are in no volume.
+/// Fails if an existing container has files at one of `paths`, and no volume is mounted there.
 async fn check_replicas(
     cluster: &Cluster,
     api: &ApiClient,
@@ -188,7 +189,8 @@ async fn check_replicas(
     paths: &BTreeSet<String>,
 ) -> Result<()> {
     let volumes = service.workload.pod_spec().map_or(&[][..], |it| it.volumes.or_empty());
-    // A tmpfs, or an anonymous volume of replicas, shows that the user accepts losing the files.
+    // An `emptyDir` comes from a tmpfs, or from an anonymous volume of a service with several
+    // replicas. In both cases, the user accepts losing the files.
     let is_disposable = |path: &str| {
         let name = mount_at(container, path).map(|it| &it.name);
         is_temporary(path)
@@ -221,7 +223,8 @@ async fn check_replicas(
             let afterwards = if is_single(&service.workload) {
                 "From then on, the path is kept in a volume."
             } else {
-                "Replicas cannot each keep a volume, so mount a named volume or a tmpfs there."
+                "A service with several replicas gets no automatic volume, so mount a named volume \
+                 or a tmpfs there."
             };
             bail!(
                 "{} {problem} in {path}. That path is a VOLUME of its image, and a new container \
@@ -285,8 +288,8 @@ fn inherit(
     Ok(())
 }
 
-/// Gives a one-off container the claims of the services in its `volumes_from`. `existing` must have
-/// been read after those services were started.
+/// Gives the container of `compose run` the claims of the services in its `volumes_from`.
+/// `existing` must have been read after those services were started.
 pub fn inherit_for_one_off(
     service: &mut Service,
     storage: &Storage,
@@ -373,9 +376,9 @@ fn add_mount(
     Ok(true)
 }
 
-/// Treats a service like one with a volume in the Compose file: its old pod stops before the new
-/// one starts. No other pod can then take its traffic, so its ports stay open while it is
-/// unhealthy.
+/// Makes the old pod of a service stop before the new pod starts, as for a service that has a
+/// volume in the Compose file. Also keeps the published ports open while the pod is unhealthy,
+/// because no other pod can take its traffic.
 fn stop_first(service: &mut Service) {
     if let Kind::Deployment(spec, _) = &mut service.workload.kind {
         let type_ = Some("Recreate".to_owned());

@@ -32,14 +32,15 @@ const NAMED_NODES_KEY: &str = "named-nodes";
 /// A path at which services keep data on nodes.
 #[derive(Debug)]
 pub struct NodePath {
-    /// The bind source, which is the same in every checkout.
+    /// The source of the bind mount, in a form that is the same in every checkout, such as
+    /// `./data`.
     source: String,
     record_name: String,
     path: PathBuf,
     /// The nodes that have the data. Empty until they are known.
     nodes: BTreeSet<String>,
-    /// For each service, the node that its placement constraint last named. The service's files
-    /// stay on that node when the constraint is removed.
+    /// For each service, the node that was last named in its `node.hostname ==` constraint. This is
+    /// remembered because the service's files stay on that node after the constraint is removed.
     named_nodes: BTreeMap<String, String>,
 }
 
@@ -66,18 +67,20 @@ impl NodePath {
         workload.host_paths().any(|it| Path::new(it).starts_with(&self.path))
     }
 
-    /// Whether the workload has to be pinned to the nodes of this path. A global service is not
-    /// pinned, because it has data on each node. Neither is a service whose constraint names a
-    /// node. A constraint on a label is not enough, because several nodes may have that label.
+    /// Whether the workload has to be pinned to the nodes of this path. A DaemonSet needs no pin,
+    /// because it has data on each node. A service whose constraint names a node needs no pin
+    /// either. A service with only a label constraint does need a pin, because several nodes may
+    /// have that label.
     fn needs_pin(&self, workload: &Workload) -> bool {
         self.is_mounted_by(workload)
             && !matches!(workload.kind, Kind::DaemonSet(..))
             && named_node(workload).is_none()
     }
 
-    /// Fails if the constraints of a service exclude the nodes that have its data. `running` has
-    /// the nodes of its current pods. They override the record, because earlier versions let a
-    /// label constraint move the pods without updating it.
+    /// Fails if the constraints of a service exclude the nodes that have its data. `running` lists
+    /// the nodes of the service's current pods. If the pods run on a node that the record does not
+    /// list, the record is corrected. Earlier versions could move pods to satisfy a label
+    /// constraint without updating the record.
     pub(super) fn check_constraints(
         &mut self,
         service: &Service,
@@ -136,7 +139,7 @@ fn named_node(workload: &Workload) -> Option<&String> {
     deploy::named_node(required_terms(workload))
 }
 
-/// The service's own constraints, without a pin.
+/// The placement constraints from the Compose file, without the requirement that [`pin`] adds.
 fn constraints(workload: &Workload) -> Option<Vec<NodeSelectorRequirement>> {
     required_terms(workload).first()?.match_expressions.clone()
 }
@@ -247,8 +250,8 @@ pub(super) fn record(project: &mut Project) -> Result<()> {
     project.check_missing()
 }
 
-/// The nodes whose pods mount a path now. If there are none, the only node on which the services of
-/// the path can run, if exactly one node qualifies.
+/// Returns the nodes whose pods mount the path now. If no pod mounts it, and the services that use
+/// the path can run on exactly one node, returns that node.
 async fn find_nodes(
     cluster: &Cluster,
     project: &Project,

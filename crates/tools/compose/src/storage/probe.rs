@@ -1,6 +1,6 @@
 //! Asks a node for the `VOLUME`s of an image that this machine does not have. This creates a
 //! short-lived pod with a special annotation. The node pulls the image with the service's
-//! credentials, and reports the paths instead of running it.
+//! credentials, and reports the paths instead of running the image.
 
 use std::time::Duration;
 
@@ -23,8 +23,8 @@ use crate::names::{ONE_OFF, PART_OF};
 use crate::progress::POLL_INTERVAL;
 use crate::workload::Workload;
 
-/// How many polls may find the pod unschedulable. Some patience is needed, because the nodes of a
-/// new cluster take a moment to become ready.
+/// How many polls may find the pod unschedulable. The first such poll is not a failure, because the
+/// nodes of a new cluster take a moment to become ready.
 const MAX_UNSCHEDULED_POLLS: usize = 50;
 /// A command that does not exist. A node that ignores the annotation fails to start it, so the
 /// image never runs.
@@ -111,8 +111,8 @@ pub(super) fn answer_in(pod: &Pod) -> Result<Option<Answer>> {
 }
 
 /// The pod that inspects the image. It has the fields of the service's pod that policies and quotas
-/// require, but no volumes or ports. It is labelled as a one-off container, so that `down` deletes
-/// it if this process is killed.
+/// require, but no volumes or ports. It is labelled like the pods of `compose run`, so that `down`
+/// deletes it if this process is killed first.
 fn to_pod(workload: &Workload, container: &Container, timeout: Duration) -> Pod {
     let own = workload.pod_spec().cloned().unwrap_or_default();
     let mut resources = container.resources.clone();

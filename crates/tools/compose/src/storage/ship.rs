@@ -19,8 +19,8 @@ use crate::names::hash;
 use crate::shared::{FILE_KEY, FILE_MODE, MAX_FILE_BYTES, Shipped};
 use crate::workload::Workload;
 
-/// The maximum number of files and directories in one shipment. It is limited because the pod's
-/// spec lists each file.
+/// The maximum number of files and directories in one bind mount. The limit is needed because the
+/// pod's spec lists each file.
 const MAX_ENTRIES: usize = 1000;
 
 const PLACEHOLDERS: [&str; 3] = [".gitignore", ".gitkeep", ".keep"];
@@ -106,7 +106,7 @@ impl Shipment {
     }
 }
 
-/// The files that the current workloads take from a Secret.
+/// The files that the current workloads mount from a Secret.
 fn mounted_items<'a>(existing: &'a Existing, secret: &str) -> Vec<&'a KeyToPath> {
     let specs = existing.workloads.iter().filter_map(Workload::pod_spec);
     let sources = specs.flat_map(|it| it.volumes.or_empty()).filter_map(|it| it.secret.as_ref());
@@ -115,8 +115,9 @@ fn mounted_items<'a>(existing: &'a Existing, secret: &str) -> Vec<&'a KeyToPath>
 }
 
 /// The key of a file in its Secret. Running pods see each change of the Secret, so a key must never
-/// be reused for another file. Earlier versions numbered the keys. Such a key is kept as long as
-/// all workloads use it for the same file.
+/// be reused for another file. New keys are therefore derived from the file's path. Earlier
+/// versions used `file-0`, `file-1` and so on. Such a key is kept as long as all workloads use it
+/// for the same file.
 fn key_of(path: &str, mounted: &[&KeyToPath]) -> String {
     let is_own = |key: &str| mounted.iter().all(|it| it.key != key || it.path == path);
     let current = mounted.iter().find(|it| it.path == path && is_own(&it.key));

@@ -22,11 +22,11 @@ pub enum Site {
     /// A local cluster. All nodes have this machine's files.
     #[default]
     Local,
-    /// A local cluster whose commands run in a container with these mounts.
+    /// A local cluster, but this command runs in a container, which has these mounts.
     Container(Vec<SystemMount>),
     /// This machine is the only node of an installed cluster, which may get more nodes.
     OnlyServer,
-    /// Other machines, or nodes that the user may not see.
+    /// The nodes are other machines, or the user may not list them.
     Servers,
 }
 
@@ -54,8 +54,9 @@ impl Site {
         Ok(if is_in_engine { Self::Local } else { Self::Servers })
     }
 
-    /// The site when this machine runs `n_here` of the `n_nodes` nodes. A local cluster may have
-    /// `n_here < n_nodes` too, because its stopped nodes report an old boot ID after a reboot.
+    /// The site when this machine runs `n_here` of the `n_nodes` nodes. `n_here < n_nodes` alone
+    /// does not prove that there are other machines: after a reboot, the stopped nodes of a local
+    /// cluster still report the old boot ID, and so are not counted in `n_here`.
     pub(super) fn of_machine(n_here: usize, n_nodes: usize, is_installed: bool) -> Self {
         match (is_installed, n_here, n_nodes) {
             (true, 1, 1) => Self::OnlyServer,

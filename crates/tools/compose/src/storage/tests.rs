@@ -75,7 +75,7 @@ fn spec(project: &Project, service: usize) -> Value {
     json!(project.services[service].workload.pod_spec())
 }
 
-/// The volume that the first container of a service has at a path, or `null`.
+/// The volume that the first container of a service mounts at a path, or `null`.
 fn source(project: &Project, service: usize, path: &str) -> Value {
     let spec = spec(project, service);
     let mounts = items(&spec["containers"][0]["volumeMounts"]);
@@ -134,7 +134,7 @@ fn a_new_shipped_file_does_not_replace_one_of_the_running_pods() {
     let first = checkout.convert(Site::Servers, Vec::new());
     let volume = source(&first, 0, "/site");
     checkout.write("site/.htpasswd", "b");
-    // Earlier versions numbered the keys.
+    // Also test a running pod with the key `file-0`, as earlier versions generated it.
     let key = text(&volume["secret"]["items"][0]["key"]);
     for running_key in [key, "file-0"] {
         let with_key = |it: &Value| -> Value {
@@ -175,7 +175,7 @@ fn an_empty_data_directory_becomes_a_claim_for_all_that_bind_it() {
     assert!(project.missing.is_empty(), "{:?}", project.missing);
     assert_eq!(claim(&project, 0, "/out"), claim(&project, 1, "/in"));
     assert_eq!(spec(&project, 1)["containers"][0]["volumeMounts"][0]["subPath"], "live");
-    // The project has meanwhile run on a local cluster too.
+    // Simulate a run on a local cluster, which writes files into the checkout.
     checkout.write("certs/live/key", "a");
     let again = checkout.convert(Site::Servers, objects(&project));
     assert!(again.missing.is_empty(), "{:?}", again.missing);
@@ -196,7 +196,8 @@ fn a_new_mount_around_a_data_directory_is_refused() {
         let problem = next.missing.concat();
         assert!(problem.contains("./data would lack the files of ./data/db"), "{now:?}: {problem}");
     }
-    // In the checkout that has the data, the outer directory contains that data.
+    // The same edit is accepted in the checkout that holds the data, because there the outer
+    // directory really contains the files.
     let checkout = Checkout::new(&with_volumes(inner), &[]);
     let running = checkout.convert(Site::OnlyServer, Vec::new());
     checkout.write("compose.yaml", &with_volumes(both));
@@ -227,7 +228,8 @@ fn a_data_directory_cannot_be_replaced_by_the_one_around_it() {
     }
     let sibling = Checkout::new(&with_volumes("'./p:/var/pg'"), &[]);
     sibling.convert(Site::Servers, objects(&in_claim)).check_missing().unwrap();
-    // In the checkout that has the data, the outer directory contains that data.
+    // The same edit is accepted in the checkout that holds the data, because there the outer
+    // directory really contains the files.
     inner.write("compose.yaml", &with_volumes("'./pg:/var/pg'"));
     inner.convert(Site::OnlyServer, objects(&on_node)).check_missing().unwrap();
 }
@@ -444,7 +446,7 @@ fn renewed_volumes_are_those_of_the_named_services_and_stay_in_use() {
         spec(&with_image_volumes(compose, &existing(Site::Local, namespace)), 1)
     };
     assert_eq!(next(&renewed), spec(&renewed, 1));
-    // After a rollback.
+    // After a rollback, the next `up` keeps the claims that the restored workload mounts.
     assert_eq!(next(&first), spec(&first, 1));
 }
 

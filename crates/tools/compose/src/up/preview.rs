@@ -18,7 +18,8 @@ pub(crate) struct PreviewArgs {
     /// Show what would be built, created, changed and deleted, and do none of it
     #[arg(long, conflicts_with = "ForegroundArgs")]
     pub dry_run: bool,
-    /// Do not wait until the URLs of `x-domain` answer, as on a machine that cannot reach them
+    /// Do not wait until the URLs of `x-domain` answer, for example if this machine cannot reach
+    /// them
     #[arg(long)]
     pub no_url_check: bool,
 }
@@ -55,7 +56,8 @@ pub(super) async fn show(
     changes.iter().for_each(print);
     if project.services.iter().any(|it| !it.builds.is_empty()) {
         println!(
-            "\nServices also get new containers if their built image is not the one they run."
+            "\nServices also get new containers if the build produces a different image from the \
+             one they run now."
         );
     }
     let n_rejected = changes.iter().filter(|it| matches!(it.action, Action::Rejected(_))).count();

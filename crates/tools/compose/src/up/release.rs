@@ -1,4 +1,5 @@
-//! `up --rollback-on-failure`: applies the project as a release, which is taken back if it fails.
+//! `up --rollback-on-failure`: applies the project, and rolls all changes back if that fails. A
+//! [`Release`] records the changes, watches the rollout, and performs the rollback.
 
 use anyhow::Result;
 use kontiki_actions::release::{MAX_OUTAGE, Release};
@@ -10,7 +11,7 @@ use crate::command::ProjectArgs;
 use crate::project::Project;
 use crate::signals::{INTERRUPTED, Signals};
 
-/// Like [`apply::up`], and succeeds only once all services are healthy.
+/// Like [`apply::up`], but succeeds only once all services are healthy.
 pub(super) async fn up(
     target: &ProjectArgs,
     cluster: &mut Cluster,
@@ -19,8 +20,9 @@ pub(super) async fn up(
 ) -> Result<()> {
     let release = Release::connect(&target.kubeconfig, options.timeout).await?;
     let plain = std::mem::replace(&mut cluster.objects, release.client().await?);
-    // The release waits for the services, and does not count an outage of the API towards its
-    // limit. So `up` does not wait at the end, and its other waits allow for an outage.
+    // `Release` waits for the services itself, so `apply::up` does not need to. `Release` does not
+    // count an outage of the API towards its timeout. To match that, extend the timeout of
+    // `apply::up` by the longest tolerated outage.
     let timeout = options.timeout.saturating_add(MAX_OUTAGE);
     let options = UpOptions { wait: false, timeout, ..options };
     let workloads = Vec::from_iter(project.services.iter().map(|it| it.workload.to_json()));
@@ -28,8 +30,8 @@ pub(super) async fn up(
     release.run((&workloads, &cluster.namespace), applying, &|line| eprintln!("{line}")).await?;
     cluster.objects = plain;
 
-    // The release has installed signal handlers, so signals no longer end the process. End it here,
-    // so that the user can still interrupt the remaining steps.
+    // `Release` has installed signal handlers, so a signal no longer ends the process by default.
+    // Exit on a signal explicitly, so that the user can still interrupt the remaining steps.
     let mut signals = Signals::new()?;
     spawn(TaskKind::Command, async move {
         signals.recv().await;

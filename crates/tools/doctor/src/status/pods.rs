@@ -1,4 +1,4 @@
-//! The pods in the output of `kontiki status`.
+//! Builds the line of `kontiki status` that counts the cluster's pods.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use kontiki_proto::cluster::GetStatusResponse;
 use tokio::time::timeout;
 
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
-/// A Table without objects is the smallest form of a list.
+/// The `Accept` header that requests a Table. With `includeObject=None`, this is the smallest
+/// response from which pods can be counted.
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
 const FINISHED: &str = "/api/v1/pods?includeObject=None&resourceVersion=0&fieldSelector=\
                         status.phase!=Running,status.phase!=Pending,status.phase!=Unknown";

@@ -1,4 +1,5 @@
-//! The leader's findings at the end of the output of `kontiki status`.
+//! Prints the last part of `kontiki status`: the problems ("findings") that the health checks on
+//! the cluster's leader have detected.
 
 use anyhow::Result;
 use kontiki_findings::{Report, Severity};
@@ -8,7 +9,7 @@ use kontiki_local::words::counted;
 
 use crate::findings::describe;
 
-/// The number of findings that get a line.
+/// The maximum number of findings to print.
 const MAX_PRINTED: usize = 10;
 
 pub fn print(report: &Result<Report>) {
@@ -21,7 +22,8 @@ pub fn print(report: &Result<Report>) {
     }
 }
 
-/// Returns a line for each root cause. Effects of other findings are only counted.
+/// Returns a line for each root cause. A finding that is caused by another finding is counted, but
+/// not printed.
 fn lines(report: &Report) -> Vec<(Style, String)> {
     let causes = report.findings.iter().filter(|it| it.caused_by.is_none());
     let mut lines = Vec::from_iter(causes.take(MAX_PRINTED).map(|it| match it.severity {

@@ -8,8 +8,7 @@ use kontiki_client::config::ClientConfig;
 use kontiki_volume::backups;
 use serde::Serialize;
 
-/// The limit is short, because the rest of the status is most needed when the cluster is in
-/// trouble.
+/// The timeout is short, so that a cluster in trouble does not delay the rest of the status.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Default, Serialize)]

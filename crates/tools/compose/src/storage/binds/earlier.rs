@@ -26,8 +26,8 @@ impl Resolver<'_> {
         ancestors.into_iter().find(|(key, _)| has_claim(key))
     }
 
-    /// Like [`Self::own_path`], but also finds the source within the recorded path of a parent
-    /// directory.
+    /// Like [`Self::own_path`], but also considers the parent directories of the source. If a
+    /// parent has a recorded path on a node, returns the matching path below it.
     pub(super) fn earlier_path(&self, bind: &Bind) -> Option<PathBuf> {
         let recorded = |(key, rest): (String, PathBuf)| {
             Some(pins::recorded_path(self.names.existing, &key)?.join(rest))
@@ -35,9 +35,10 @@ impl Resolver<'_> {
         self.own_path(bind).or_else(|| bind.ancestors().into_iter().find_map(recorded))
     }
 
-    /// The path on a node at which the service has the files of this source, or had them until
-    /// `down`. The service may have been started from another checkout, so only the end of the path
-    /// has to match.
+    /// The path on a node that holds the files of this source. It is taken from the record that
+    /// outlasts `down`, or else from the service's current mounts. For a current mount, only the
+    /// end of the path has to match, because the service may have been started from another
+    /// checkout.
     fn own_path(&self, bind: &Bind) -> Option<PathBuf> {
         let existing = self.names.existing;
         let name = bind.name();
@@ -63,8 +64,8 @@ impl Resolver<'_> {
         })
     }
 
-    /// The source whose record lists the nodes that have `path`. It is the source of `bind`, or one
-    /// of its parent directories.
+    /// Returns the name of the source under which `path` and its nodes are recorded. That is either
+    /// the source of `bind`, or one of its parent directories.
     pub(super) fn recorded_source(&self, bind: &Bind, path: &Path) -> String {
         let has_path = |(key, rest): &(String, PathBuf)| {
             pins::recorded_path(self.names.existing, key).is_some_and(|it| it.join(rest) == path)
@@ -128,8 +129,9 @@ impl Resolver<'_> {
 }
 
 impl Bind {
-    /// The source and, if it is empty, its parent directories, nearest first. An earlier `up` may
-    /// have bound any of them. Each comes with the relative path that leads from it to the source.
+    /// Lists the directories that an earlier `up` may have mounted to hold this source's files. The
+    /// source itself comes first. If it is empty, its parent directories follow, nearest first.
+    /// Each entry also has the relative path from that directory to the source.
     fn ancestors(&self) -> Vec<(String, PathBuf)> {
         let Some(key) = &self.key else { return Vec::new() };
         let mut ancestors = vec![(key.clone(), PathBuf::new())];

@@ -1,5 +1,5 @@
-//! Recognizes system paths, such as `/proc` and `/etc/localtime`. Every node has its own, and they
-//! hold no data of a service, so mounting them does not tie a service to a node.
+//! Recognizes system paths, such as `/proc` and `/etc/localtime`. These paths exist on every node
+//! and hold no data of a service, so mounting them does not tie a service to a node.
 
 use std::path::Path;
 
