@@ -1,5 +1,5 @@
-//! The settings that controllers, admission and nodes read from the ConfigMap. Anybody who may edit
-//! the ConfigMap may change them.
+//! The settings that controllers, admission and nodes read from the ConfigMap
+//! `kube-system/kontiki-settings`. Anybody who may edit the ConfigMap may change them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -84,7 +84,7 @@ settings! {
             parse: parsers::hosts,
         }
 
-        /// Lines of `DOMAIN ADDRESS[:PORT]...` that name up to 8 name servers for a domain. Case
+        /// Lines of `DOMAIN ADDRESS[:PORT]...` that assign up to 8 DNS servers to a domain. Case
         /// and a final dot are ignored.
         dns_stub_domains: BTreeMap<String, Vec<SocketAddr>> {
             key: "dns-stub-domains",
@@ -127,7 +127,8 @@ settings! {
             default: "https://kubernetes.default.svc.cluster.local",
         }
 
-        /// The `https://` URL at which you publish the keys of those tokens.
+        /// The `https://` URL at which you publish the public keys that verify ServiceAccount
+        /// tokens.
         service_account_jwks_uri: Option<String> {
             key: "service-account-jwks-uri",
             parse: parsers::https_url,

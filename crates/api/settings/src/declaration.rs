@@ -1,6 +1,6 @@
 //! The `settings!` macro, which declares settings, and the types that describe a declared key.
 
-/// One key, as `kontiki config` and the manual describe it.
+/// Describes one setting, for `kontiki config` and the manual.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Declaration {
     pub key: &'static str,
@@ -25,8 +25,8 @@ pub struct SecretKey {
     pub entry: &'static str,
 }
 
-/// Declares a struct with one field for each setting, with its `Default`, its `DECLARATIONS`, and a
-/// method `set` that parses one key.
+/// Declares a struct with one field for each setting, an implementation of `Default`, the constant
+/// `DECLARATIONS`, and a method `set` that parses one key.
 ///
 /// A field's doc comment becomes the key's description in `docs/reference/configuration.md`, so its
 /// links are relative to that page. The braces after the field's type hold:

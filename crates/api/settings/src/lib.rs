@@ -1,8 +1,9 @@
 //! The cluster-wide settings in the ConfigMap `kube-system/kontiki-settings`.
 //!
-//! They are an object and not keys of a config file, so that all replicas and nodes agree on them,
-//! a change needs no restart, and backups contain them. Admission refuses invalid values. Readers
-//! still skip an invalid or unknown key, because another release may have stored it.
+//! The settings are stored in a ConfigMap instead of a config file. That way, all nodes and
+//! control-plane replicas see the same values, a change needs no restart, and backups include the
+//! settings. Admission refuses invalid values. Readers still skip an invalid or unknown key,
+//! because another release may have stored it.
 //!
 //! Each key is declared once, in [`ClusterSettings`] or [`ReplicaSettings`]. Parsing, admission,
 //! `kontiki config` and the tables in the manual follow from that declaration.
@@ -45,7 +46,7 @@ pub fn keys() -> BTreeMap<&'static str, &'static str> {
     declarations().map(|it| (it.key, it.default.unwrap_or_default())).collect()
 }
 
-/// A value without a byte order mark and the space around it.
+/// Removes a byte order mark and surrounding whitespace from a value.
 pub fn trimmed(text: &str) -> &str {
     text.trim_start_matches('\u{feff}').trim()
 }

@@ -10,8 +10,8 @@ use crate::error::{Error, invalid};
 
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 const LETS_ENCRYPT_STAGING: &str = "https://acme-staging-v02.api.letsencrypt.org/directory";
-/// The shortest grace period. An agent must have time to switch to another replica before its node
-/// counts as lost.
+/// The minimum of `node-monitor-grace-period`. If a control-plane replica fails, a node's agent
+/// needs time to connect to another replica before the node is marked `Unknown`.
 const MIN_GRACE_PERIOD: Duration = Duration::from_secs(15);
 const MAX_GRACE_PERIOD: Duration = Duration::from_secs(3600);
 /// The maximum number of lines in one value.
@@ -53,7 +53,7 @@ pub(crate) fn lines(text: &str) -> Result<impl Iterator<Item = &str>, Error> {
     Ok(uncommented.filter(|line| !line.is_empty()))
 }
 
-/// The items of a line, which commas or spaces separate.
+/// Splits a line into items at commas and whitespace.
 pub(crate) fn items(line: &str) -> impl Iterator<Item = &str> {
     line.split(|c: char| c == ',' || c.is_whitespace()).filter(|item| !item.is_empty())
 }

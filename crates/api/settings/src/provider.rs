@@ -9,8 +9,9 @@ use super::address_pool::is_special;
 use crate::error::{Error, invalid};
 use crate::parsers::{items, lines};
 
-/// The condition of a Node whose agent has a `floating-ip-hook`. It is `False` while the hook keeps
-/// failing, and `Unknown` if it failed some time ago and has not succeeded since.
+/// The Node condition that reports on the `floating-ip-hook`, which is the program that asks the
+/// provider to route a floating IP to this node. The condition is `False` while the hook keeps
+/// failing, and `Unknown` if the hook failed some time ago and has not succeeded since.
 pub const FLOATING_IP_CONDITION: &str = "kontiki.io/FloatingIPHookReady";
 
 const MAX_FLOATING_IPS: usize = 64;
@@ -36,8 +37,8 @@ pub(super) fn balancers(text: &str) -> Result<Vec<IpNet>, Error> {
             Err(_) => Err(invalid(item, "an address or a CIDR")),
             Ok(network) if network.prefix_len() == 0 => Err(invalid(
                 item,
-                "only the addresses of load balancers. With this range, any client could \
-                     forge its address.",
+                "only the addresses of load balancers. This range would let any client forge its \
+                 source address.",
             )),
             Ok(network) => Ok(network),
         }

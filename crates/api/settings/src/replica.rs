@@ -1,11 +1,12 @@
-//! The settings that replicas apply themselves. Several of them replace keys of a replica's config
-//! file.
+//! The settings that the control-plane replicas apply: authentication, scheduling, backups and
+//! notifications. Several of these settings override keys of a replica's config file.
 //!
-//! Only administrators may change them, because an OIDC provider can name any user, a backup
-//! contains every Secret, and notifications describe the objects of all namespaces.
+//! Only administrators may change these settings, because they give access to the whole cluster: an
+//! OIDC provider can authenticate as any user, a backup contains every Secret, and notifications
+//! describe the objects of all namespaces.
 //!
-//! Some values can only be checked with the code of backups, authentication, notifications or the
-//! scheduler. Those are declared as text here, and `kontiki-replica-settings` checks them.
+//! Some values can only be validated by the code that uses them, such as the scheduler. Such values
+//! are declared as text here, and the crate `kontiki-replica-settings` validates them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +19,7 @@ pub const NOTIFY_HEARTBEAT: &str = "notify.heartbeat";
 pub const NOTIFY_TO: &str = "notify.to";
 
 settings! {
-    /// It does not implement `Debug`, because some values are credentials.
+    /// This struct does not implement `Debug`, because some values are credentials.
     #[derive(Clone)]
     pub struct ReplicaSettings {
         /// The [OIDC providers](authentication.md#oidc), as an `AuthenticationConfiguration` in
@@ -46,11 +47,11 @@ settings! {
         store_quota_mib: Option<u64> {
             key: "store-quota",
             parse: parsers::mebibytes,
-            otherwise: "[follows the memory](limits.md#memory-and-the-stores-quota)",
+            otherwise: "[depends on the memory](limits.md#memory-and-the-stores-quota)",
         }
 
         /// The destination: `s3://BUCKET/PREFIX`, or the absolute path of a directory that all
-        /// replicas have mounted. All other keys of backups require this one.
+        /// replicas have mounted. All other `backup.*` keys require this key.
         backup_to: Option<String> {
             key: "backup.to",
             parse: parsers::text,
@@ -70,7 +71,7 @@ settings! {
             default: "48",
         }
 
-        /// The public age keys to which backups are encrypted.
+        /// The public keys to which backups are encrypted, in the format of the tool `age`.
         backup_recipients: String {
             key: "backup.recipients",
             parse: parsers::text,
@@ -101,7 +102,7 @@ settings! {
         backup_s3_endpoint: Option<String> {
             key: "backup.s3.endpoint",
             parse: parsers::text,
-            otherwise: "Amazon's for the region",
+            otherwise: "Amazon's endpoint for the region",
         }
 
         /// The region of the bucket.
@@ -162,14 +163,14 @@ settings! {
             secret: ("kontiki-notify-heartbeat", "url"),
         }
 
-        /// The name of the cluster in messages.
+        /// The name of the cluster in notifications.
         notify_cluster_name: Option<String> {
             key: "notify.cluster-name",
             parse: parsers::text,
             otherwise: "the cluster's ID",
         }
 
-        /// Whether a message quotes the last 10 lines of a failed container's log.
+        /// Whether a notification quotes the last 10 lines of a failed container's log.
         notify_log_lines: bool {
             key: "notify.log-lines",
             parse: parsers::boolean,
@@ -183,8 +184,9 @@ settings! {
             parse: parsers::text,
         }
 
-        /// Set this to the cluster's ID to [take the original's
-        /// place](../operate/notifications.md#after-a-restore) after a restore or a recovery.
+        /// Set this to the cluster's ID after a restore or a recovery, so that the cluster [takes
+        /// the place of the original cluster](../operate/notifications.md#after-a-restore) in
+        /// notifications.
         notify_cluster_id: Option<String> {
             key: "notify.cluster-id",
             parse: parsers::text,
@@ -206,7 +208,8 @@ pub fn secret_key(key: &str) -> Option<SecretKey> {
     secret_keys().find(|it| it.key == key)
 }
 
-/// The replicas' keys that are set in the ConfigMap's `data`.
+/// Returns the keys of [`ReplicaSettings`] that are set in the ConfigMap's `data`, with their
+/// values. Keys that hold credentials are left out.
 pub fn replica_values(data: &BTreeMap<String, String>) -> BTreeMap<String, String> {
     (data.iter().map(|(key, text)| (key, trimmed(text))))
         .filter(|(key, text)| is_replica_key(key) && secret_key(key).is_none() && !text.is_empty())

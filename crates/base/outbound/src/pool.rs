@@ -27,7 +27,8 @@ struct Connection {
 }
 
 impl Pool {
-    /// Takes a connection whose last response has been read to its end.
+    /// Takes an idle connection out of the pool. A connection is idle once its last response has
+    /// been read completely.
     pub(crate) fn take(&self, trust: &Trust) -> Option<SendRequest<Full<Bytes>>> {
         let mut open = self.0.lock().expect("no holder of this lock panics");
         open.retain(|it| {

@@ -1,7 +1,7 @@
 //! Connects to a host that has several addresses, some of which may not answer.
 //!
-//! `TcpStream::connect` waits two minutes for a silent address before it tries the next, which is
-//! longer than any caller waits. Here the attempts overlap, as in RFC 8305.
+//! `TcpStream::connect` waits two minutes for an address that does not answer before it tries the
+//! next address. No caller waits that long. Here the attempts overlap, as in RFC 8305.
 
 use std::io;
 use std::time::Duration;

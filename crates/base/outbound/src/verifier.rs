@@ -1,7 +1,8 @@
 //! Verifies a server's certificate by the rules of Go's `crypto/x509`, which is what webhooks and
 //! other servers in a cluster are tested against.
 //!
-//! webpki builds and checks the chain, but differs from Go at both of its ends:
+//! webpki builds and checks the chain, but it treats the server's certificate and the root
+//! differently than Go does:
 //!
 //! - Go trusts a server's certificate that is itself in the bundle. Operators such as CloudNativePG
 //!   rely on that.
@@ -33,7 +34,8 @@ mod tests;
 /// roots can have the same name, and the server chooses which names its chain refers to.
 const MAX_CANDIDATE_ROOTS: usize = 100;
 
-/// Accepts a chain to one of the trusted certificates, or one of those certificates itself.
+/// Accepts a server certificate that is signed by a trusted certificate, directly or through
+/// intermediates, or that is itself a trusted certificate.
 #[derive(Debug)]
 pub(super) struct Verifier {
     roots: Vec<Root>,

@@ -1,5 +1,6 @@
-//! Finds add-ons that compete with a built-in component, such as a second ingress controller. The
-//! findings belong to the check `settings`, because a setting resolves each of them.
+//! Finds add-ons that compete with a built-in component, such as a second ingress controller. These
+//! problems are reported under the health check `settings`, because the remedy is to turn off the
+//! built-in component with the setting `disable`.
 
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use kontiki_queries::{Competition, competition, may_compete};
 
 use crate::Input;
 
+// `hold` is how long a problem must last before a notification is sent.
 reasons! {
     list: REASONS;
 
@@ -18,8 +20,8 @@ reasons! {
         severity: Warning,
         hold: Duration::from_mins(1),
         page: "operate/replace-component",
-        meaning: "An add-on competes with a built-in component that the setting `disable` does not \
-                  list.",
+        meaning: "An add-on competes with a built-in component, and that component is not turned \
+                  off in the setting `disable`.",
     }
 }
 
@@ -62,7 +64,8 @@ mod tests {
         object("apps/v1", "DaemonSet", "add-on/x", json!({"spec": {"template": {"spec": pod}}}))
     }
 
-    /// The value of `disable` that the finding about `add_on` proposes, if there is a finding.
+    /// Runs the check on `add_on`. If that reports a problem, returns the value that the remedy
+    /// proposes for the setting `disable`.
     fn proposal(add_on: &Value, proxy: &str, disable: &str) -> Option<String> {
         let condition = json!({"type": NODE_CONDITION, "status": "True", "reason": proxy});
         let node = object("v1", "Node", "a", json!({"status": {"conditions": [condition]}}));

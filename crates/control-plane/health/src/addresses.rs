@@ -1,5 +1,9 @@
-//! The check `addresses`, for the addresses at which Services, Ingresses and Gateways are reached.
-//! It verifies that each object has an address, and that exactly one node holds that address. The
+//! The health check `addresses`, which covers the external addresses of Services, Ingresses and
+//! Gateways.
+//!
+//! An allocator assigns these addresses from a configured pool. The nodes then elect a holder for
+//! each address, which is the node that has the address on its network interface. This check
+//! verifies that each object has an address, and that each address has exactly one holder. The
 //! module `records` reads what the allocator and the nodes report.
 
 mod records;
@@ -17,10 +21,11 @@ use kontiki_queries::cluster_settings;
 use self::records::{NodeRecord, Pool};
 use crate::Input;
 
-/// The hold time is short, because an address moves within seconds and the allocator answers at
-/// once.
+/// How long a problem must last before a notification is sent. The time is short, because an
+/// address moves to another node within seconds, and the allocator answers at once.
 const HOLD: Duration = Duration::from_secs(30);
 
+// `hold` is how long a problem must last before a notification is sent.
 reasons! {
     list: REASONS;
 
@@ -31,8 +36,8 @@ reasons! {
         severity_note: "warning if the object has another address",
         hold: HOLD,
         page: "guides/load-balancer#if-the-service-stays-pending",
-        meaning: "A Service, a Gateway or the Ingresses get no address. Either the pool is used \
-                  up, or the requested address or port is not available.",
+        meaning: "No address could be assigned to a Service, a Gateway or the Ingress proxy. \
+                  Either the pool is used up, or the requested address or port is not available.",
     }
 
     ADDRESS_UNREACHABLE {
@@ -41,8 +46,9 @@ reasons! {
         severity: Error,
         hold: HOLD,
         page: "operate/address-pool#if-an-address-does-not-answer",
-        meaning: "No node holds an address of the pool. Or several nodes hold it and do not hear \
-                  each other, as happens in a provider's network.",
+        meaning: "An address of the pool is in use, but no node answers for it, or several nodes \
+                  do. Several nodes answer if the network blocks the broadcasts between them, \
+                  which is common at hosting providers.",
     }
 
     NO_DEFAULT_ROUTE {
@@ -51,14 +57,14 @@ reasons! {
         severity: Warning,
         hold: HOLD,
         page: "reference/load-balancing#which-nodes-hold-an-address",
-        meaning: "A node lost its default route while it held addresses of the pool. It leaves \
-                  these addresses to a node that has a default route.",
+        meaning: "A node lost its default route while it held addresses of the pool. The addresses \
+                  move to a node that has a default route.",
     }
 }
 
-/// How long a node that has become ready may take to hold addresses and to report that.
+/// How long a node may take, after it has become ready, to acquire addresses and report them.
 const STARTUP_MS: u64 = 30_000;
-/// The most nodes that a sentence names.
+/// The maximum number of node names in one message.
 const MAX_NAMES: usize = 3;
 const POOL_GUIDE: &str = "`kontiki help operate/address-pool`";
 const PROVIDER_GUIDE: &str = "`kontiki help operate/rented-machines`";
@@ -73,8 +79,8 @@ pub(crate) fn check(input: &Input<'_>, report: &mut Report) {
         nodes.iter().filter_map(lost_route).for_each(|finding| found.add(finding, None));
     }
     for refusal in &pool.refusals {
-        // Group refusals only within a namespace. Otherwise an old or silenced finding in one
-        // namespace would hide the same mistake in another.
+        // Group the refused requests for addresses only within a namespace. Otherwise an old or
+        // silenced finding in one namespace would hide the same mistake in another namespace.
         let shared_cause = format!("{}: {}", refusal.object.namespace, refusal.cause);
         found.add(no_address(refusal), Some(&shared_cause));
     }
@@ -91,8 +97,8 @@ pub(crate) fn check(input: &Input<'_>, report: &mut Report) {
 #[derive(Default)]
 struct Found {
     by_object: BTreeMap<ObjectRef, Finding>,
-    /// For each shared cause, the first object that it affects. The findings of later objects
-    /// become effects of that object's finding.
+    /// For each cause that several objects share, the first affected object. The findings of the
+    /// other objects point to that object in `caused_by`, so that only one notification is sent.
     first_by_cause: BTreeMap<String, ObjectRef>,
 }
 
@@ -143,7 +149,7 @@ fn check_holders(
     let silent = Vec::from_iter(nodes.iter().filter(|it| it.may_hold_unreported(input.now_ms)));
     let has_live_node = nodes.iter().any(NodeRecord::is_live);
     let mut has_doubts = false;
-    // Nodes do not elect a holder for a floating IP. The module `floating_ips` checks those.
+    // Nodes do not elect a holder for a floating IP. The module `floating_ips` checks floating IPs.
     let floating_ips = &cluster_settings(input.snapshot).floating_ips;
     for (address, user) in pool.users.iter().filter(|(it, _)| !floating_ips.contains(it)) {
         let claimants = claimants.remove(address).unwrap_or_default();
@@ -155,7 +161,8 @@ fn check_holders(
         } else if holders.is_empty() && user.needs_holder(input.snapshot) {
             has_doubts = !silent.is_empty();
             if !has_doubts {
-                // The last holder explains the fault. If all nodes are down, any node does.
+                // Blame the node that held the address last, if that node has a finding. If all
+                // nodes are down, any node can be blamed.
                 let mut suspects = lost;
                 if !has_live_node {
                     suspects.extend(nodes);
@@ -170,8 +177,8 @@ fn check_holders(
     }
     has_doubts.then(|| {
         format!(
-            "it is unknown whether each address has a holder, because there is no report yet from \
-             {} (just started, or older agents)",
+            "cannot tell whether each address is held by a node, because there is no report yet \
+             from {} (the agents have just started or are too old)",
             names(&silent)
         )
     })
@@ -184,8 +191,8 @@ fn unreachable(address: IpAddr, user: &ObjectRef, why: &str, remedy: String) -> 
 
 fn held_by_several(address: IpAddr, user: &ObjectRef, holders: &[&NodeRecord]) -> Finding {
     let why = format!(
-        "{} each hold the address, and do not hear each other. The network probably does not let \
-         addresses move between machines",
+        "{} all hold the address at once, because these nodes do not receive each other's \
+         broadcasts. The network probably does not let addresses move between machines",
         names(holders)
     );
     let remedy = format!(
@@ -198,9 +205,10 @@ fn held_by_several(address: IpAddr, user: &ObjectRef, holders: &[&NodeRecord]) -
 
 fn not_held(address: IpAddr, user: &ObjectRef) -> Finding {
     let remedy = format!(
-        "Check that the address is unused and in the subnet of a node that may hold it. `kubectl \
-         get events -A --field-selector reason=AddressNotHeld` shows what the nodes have found. \
-         See {POOL_GUIDE}, or {PROVIDER_GUIDE} in a provider's network."
+        "Check that no other machine uses the address, and that it is in the subnet of a node that \
+         is allowed to hold it. `kubectl get events -A --field-selector reason=AddressNotHeld` \
+         shows what the nodes have found. See {POOL_GUIDE}, or {PROVIDER_GUIDE} in a provider's \
+         network."
     );
     unreachable(address, user, "no node holds the address", remedy)
 }
@@ -213,11 +221,11 @@ fn lost_route(node: &NodeRecord) -> Option<Finding> {
     let addresses = node.addresses()?;
     let cause = match addresses.route_lost.intersection(&addresses.held).next() {
         Some(address) => format!(
-            "Node {name} has lost its default route, and no better node can take {address}. \
-             Clients behind a router get no answers from that address."
+            "Node {name} has lost its default route, and no other node is in a better state to \
+             take over {address}. Clients behind a router get no answers from that address."
         ),
         None => format!(
-            "Node {name} has lost its default route, and has left {} to another node.",
+            "Node {name} has lost its default route, so {} has moved to another node.",
             addresses.route_lost.first()?
         ),
     };
@@ -225,7 +233,8 @@ fn lost_route(node: &NodeRecord) -> Option<Finding> {
     Some(Finding::new(NO_DEFAULT_ROUTE, ObjectRef::node(name), cause, remedy))
 }
 
-/// Names an object at the start of a sentence. The cluster stands for all Ingresses.
+/// Names an object at the start of a sentence. All Ingresses share their addresses, so a reference
+/// to the cluster means the Ingresses.
 fn subject(object: &ObjectRef) -> String {
     if *object == ObjectRef::cluster() {
         return "The proxy for Ingresses".to_owned();

@@ -1,4 +1,5 @@
-//! The checks of replicas, the store, the cluster's certificates and its settings.
+//! Health checks of the control plane: its replicas, the object store, the cluster's certificates
+//! and the settings.
 
 pub(crate) mod settings;
 #[cfg(test)]
@@ -15,19 +16,20 @@ use crate::Input;
 use crate::facts::machines::{ADVICE_HOLD, Machines, summarize_unchecked};
 use crate::facts::{Backlog, Replica, RotationStep, Silence, StoreUsage};
 
+// `hold` is how long a problem must last before a notification is sent.
 reasons! {
     list: REASONS;
 
-    /// The hold covers a restart of the replica, and the time until a node on the same machine is
-    /// marked `Unknown`.
+    /// The hold is long enough for the replica to restart. If the whole machine has died, it is
+    /// also long enough for the machine's node to be marked `Unknown`.
     REPLICA_DOWN {
         name: "ReplicaDown",
         checks: [REPLICAS],
         severity: Error,
         hold: Duration::from_secs(70),
         page: "operate/replace-replica",
-        meaning: "A control-plane replica does not answer the leader. This is an effect if the \
-                  node on the same machine is down too.",
+        meaning: "A control-plane replica does not answer the leader. If the node on the same \
+                  machine is down too, this finding is part of the node's notification.",
     }
 
     REPLICA_LAGGING {
@@ -36,12 +38,13 @@ reasons! {
         severity: Warning,
         hold: Duration::from_mins(2),
         page: "reference/availability#slow-disks-and-links",
-        meaning: "A replica is more than 50,000 log entries behind. Or it answers but has stored \
-                  none of the leader's entries, as after its disk was put back. Such a replica \
-                  does not count as up.",
+        meaning: "A replica is more than 50,000 log entries behind the leader, or has stored none \
+                  of the leader's entries. The second case can occur after its disk was restored \
+                  from a snapshot, and such a replica does not count as up.",
     }
 
-    /// A replica that joins is a learner until it has received the store, so the hold is long.
+    /// The hold is long, because a new replica is a Raft learner until it has received a copy of
+    /// the store.
     REPLICA_HAS_NO_VOTE {
         name: "ReplicaHasNoVote",
         checks: [REPLICAS],
@@ -57,7 +60,7 @@ reasons! {
         severity: Warning,
         hold: Duration::from_mins(2),
         page: "operate/overload",
-        meaning: "Work has waited 10 s for the leader's controllers.",
+        meaning: "The controllers are overloaded: a work item has waited in their queues for 10 s.",
     }
 
     STORE_FILLING {
@@ -95,12 +98,12 @@ reasons! {
         severity: Warning,
         hold: ADVICE_HOLD,
         page: "operate/rotate-cas",
-        meaning: "A rotation of the CAs waits for its next step.",
+        meaning: "A rotation of the CAs has been started, but not finished.",
     }
 }
 
 const MAX_LAG_ENTRIES: u64 = 50_000;
-/// The controllers count as behind while any of their work has waited for this long.
+/// The controllers are reported as overloaded if a queued work item has waited for this long.
 const MAX_DELAY_S: u64 = 10;
 const STORE_WARNING_PERCENT: u64 = 80;
 const STORE_ERROR_PERCENT: u64 = 95;
@@ -164,7 +167,7 @@ fn behind(Backlog { delay_s, n_rollouts }: Backlog) -> Option<Finding> {
     }
     let cause = format!(
         "The control plane is {delay_s} s behind with its work, and drops most Normal Events. \
-         Rollouts that wait to begin: {n_rollouts}."
+         Rollouts waiting to start: {n_rollouts}."
     );
     Some(Finding::new(CONTROL_PLANE_BEHIND, ObjectRef::cluster(), cause, REMEDY))
 }
@@ -208,8 +211,8 @@ fn check_store(usage: &StoreUsage, report: &mut Report) {
     if objects >= STORE_WARNING_PERCENT {
         let replica = &usage.limited_by;
         causes.push(format!(
-            "The store has {used}. New objects are refused at 100%. The replica {replica} sets \
-             the quota, because its limit is the smallest."
+            "The store has {used}. New objects are refused at 100%. The quota comes from the \
+             replica {replica}, which has the lowest limit of all replicas."
         ));
     }
     if events >= STORE_WARNING_PERCENT {

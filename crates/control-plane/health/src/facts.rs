@@ -1,5 +1,5 @@
-//! The facts that the checks need besides the objects in the store, such as free disk space. The
-//! leader gathers them from itself, the other replicas and the nodes.
+//! The data that the health checks need besides the objects in the store, such as free disk space.
+//! The leader of the control plane gathers this data from all replicas and nodes.
 
 pub(crate) mod machines;
 #[cfg(test)]
@@ -18,7 +18,8 @@ pub use self::trend::{Growth, Trend};
 
 #[derive(Debug, Clone, Default)]
 pub struct Facts {
-    /// Whether this is a cluster of `kontiki up`, which runs on one machine and needs no backups.
+    /// Whether this is a local cluster, started by `kontiki up`. Such a cluster runs on one machine
+    /// and needs no backups.
     pub is_local: bool,
     pub replicas: Vec<Replica>,
     /// `None` until the store has a quota.
@@ -28,7 +29,8 @@ pub struct Facts {
     /// The answers of the [`connected_agents`] that have been asked about their storage, by node
     /// name.
     pub nodes: BTreeMap<Arc<str>, Answer<NodeStorage>>,
-    /// How long it takes to ask all nodes in turn; 0 if each round asks all.
+    /// In a large cluster, each run of the checks asks only some of the nodes. This is the time
+    /// until every node has been asked once. It is 0 if each run asks all nodes.
     pub node_cycle_ms: u64,
     pub backups: Backups,
     pub images: Images,
@@ -51,8 +53,9 @@ pub struct Replica {
     pub name: String,
     pub peer_endpoint: String,
     pub is_voter: bool,
-    /// How many log entries the replica is behind the leader. It is `None` if the replica has
-    /// stored no entry of this leader yet, or no entry since it lost a part of its log.
+    /// How many log entries the replica is behind the leader. It is `None` if the replica has not
+    /// stored any entry from the current leader yet. It is also `None` if the replica has lost a
+    /// part of its log and has stored nothing since.
     pub lag: Option<u64>,
     pub answer: Answer<ReplicaStatus>,
 }
@@ -69,9 +72,9 @@ pub struct ReplicaStatus {
 
 #[derive(Debug, Default)]
 pub struct NodeStorage {
-    /// The store's revision before the node was asked.
+    /// The store's revision just before the request was sent to the node.
     pub revision: u64,
-    /// The node's answer. `listing.disks` is empty, because the disks have been moved to `disks`.
+    /// The node's answer. `listing.disks` is empty, because the field `disks` below has the disks.
     pub listing: Listing,
     pub disks: Vec<(DiskSpace, Growth)>,
 }
@@ -86,7 +89,7 @@ pub struct StoreUsage {
     pub events_quota_bytes: u64,
 }
 
-/// The work that waits for the leader's controllers.
+/// The work that is queued for the leader's controllers.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Backlog {
     /// How long the oldest piece of work has been waiting.
@@ -105,9 +108,9 @@ pub enum RotationStep {
 pub struct Backups {
     /// The path or URL of the destination, if the leader takes backups itself.
     pub destination: Option<String>,
-    /// Why the stored settings of backups are not in effect.
+    /// Why the backup settings that are stored in the cluster are not in effect.
     pub problem: Option<String>,
-    /// The command that ends `problem`, if backups are paused after a restore.
+    /// The command that resumes backups, if they are paused after a restore.
     pub resume_command: Option<String>,
     /// The time between two backups, or 0 if the cluster has never attempted a backup.
     pub interval_s: u64,
@@ -138,7 +141,7 @@ pub enum VolumeBackups {
     /// `namespace/name`.
     Off(Vec<String>),
     On(Vec<ClaimBackups>),
-    /// Why the schedule cannot be read.
+    /// The schedule of the backups cannot be read. The string is the error.
     Unknown(String),
 }
 
@@ -152,12 +155,13 @@ pub struct ClaimBackups {
     pub is_running: bool,
     /// Why the last attempt failed.
     pub error: Option<String>,
-    /// Whether `error` is a failure of the connection to the node, or came during its drain.
+    /// Whether the attempt failed because the connection to the node broke, or while the node was
+    /// being drained.
     pub is_interrupted: bool,
     pub n_damaged: usize,
 }
 
-/// The images that the cluster keeps.
+/// The state of the container images that have been uploaded to the cluster.
 #[derive(Debug, Clone, Default)]
 pub struct Images {
     pub n_images: usize,
@@ -168,7 +172,7 @@ pub struct Images {
     pub backup_failures: Vec<(ClusterImage, String)>,
 }
 
-/// An image that an object names, and that no connected node has.
+/// An image that is referenced by an object, but is not present on any connected node.
 #[derive(Debug, Clone)]
 pub struct UnavailableImage {
     pub image: ClusterImage,

@@ -1,8 +1,10 @@
-//! Checks floating IPs, as a part of the check `addresses`. Each floating IP in use needs a ready
-//! node that holds it, and the hooks that move it to a node must work.
+//! Checks floating IPs, as a part of the health check `addresses`. A floating IP is an address that
+//! the hosting provider routes to one node, which is called its holder. A node requests that route
+//! by running a hook, which is a program that the operator has configured. Each floating IP in use
+//! needs a ready holder, and the hooks must work.
 //!
-//! All floating IPs share one finding. A fault at the provider makes the hooks of all nodes fail in
-//! turn, and should still cause only one notification.
+//! At most one problem is reported for all floating IPs together. A fault at the provider makes the
+//! hook fail on one node after another, but should cause only one notification.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -20,6 +22,7 @@ use serde::Deserialize;
 
 use crate::Input;
 
+// `hold` is how long a problem must last before a notification is sent.
 reasons! {
     list: REASONS;
 
@@ -37,15 +40,15 @@ reasons! {
         name: "FloatingIPHookFailing",
         checks: [ADDRESSES],
         severity: Warning,
-        severity_note: "error if it fails on the holder",
+        severity_note: "error if the hook fails on the node that holds the address",
         hold: Duration::from_mins(1),
         page: "operate/rented-machines#how-the-hook-is-run",
-        meaning: "The hook of a node keeps failing, or has not succeeded since it failed. One \
-                  finding names all such nodes.",
+        meaning: "A node's `floating-ip-hook` keeps failing, or has not succeeded since its last \
+                  failure. One finding names all such nodes.",
     }
 }
 
-/// The most nodes that a finding names.
+/// The maximum number of node names in one message.
 const MAX_NAMED_NODES: usize = 5;
 const DOCS: &str = "`kontiki help operate/rented-machines#move-a-floating-ip`";
 
@@ -77,7 +80,7 @@ pub(crate) fn check(input: &Input<'_>, report: &mut Report) {
         .filter(|(_, node)| node.is_some())
         .map(|(name, node)| (name.to_string(), node))
         .collect();
-    let summary = format!("{} floating in use", record.floating_ips.len());
+    let summary = format!("{} floating IP(s) in use", record.floating_ips.len());
     match report.checks.iter_mut().find(|coverage| coverage.check == Check::ADDRESSES) {
         Some(coverage) => coverage.summary = format!("{}; {summary}", coverage.summary),
         None => drop(report.add_check(Check::ADDRESSES, summary)),
@@ -90,7 +93,7 @@ fn record(config_map: &Object) -> Arc<Record> {
     let Ok(record) = config_map.project(|object: &Object| {
         let value = object.value();
         let json = value["data"][POOL_ADDRESSES_FIELD].as_str().unwrap_or_default();
-        // The allocator replaces a damaged record at once.
+        // A damaged record is treated as empty, because the allocator replaces it at once.
         Ok::<_, Infallible>(serde_json::from_str::<Record>(json).unwrap_or_default())
     });
     record
@@ -122,7 +125,9 @@ fn find(record: &Record, nodes: &HookNodes, earlier: &[Finding]) -> Option<Findi
     let holders = || record.floating_ips.iter().map(|(address, name)| (address, name.as_deref()));
     let is_ready = |name: Option<&str>| name.and_then(node).is_some_and(|it| it.is_ready);
     if let Some((address, last)) = holders().find(|(_, name)| !is_ready(*name)) {
-        let cause = format!("No ready node with a hook can hold the floating IP {address}.");
+        let cause = format!(
+            "No ready node with a floating-ip-hook is available to take the floating IP {address}."
+        );
         let remedy = "Set floating-ip-hook in the agent's config on at least two nodes that are \
                       not excluded from load balancing. Then restart these agents.";
         let has_finding = |node: &ObjectRef| earlier.iter().any(|it| it.object == *node);
@@ -138,9 +143,13 @@ fn find(record: &Record, nodes: &HookNodes, earlier: &[Finding]) -> Option<Findi
         return None;
     }
     let (severity, effect) = match holders().find(|(_, name)| name.and_then(error).is_some()) {
-        Some((address, _)) => {
-            (Severity::Error, format!("No node's hook can route the floating IP {address}."))
-        }
+        Some((address, _)) => (
+            Severity::Error,
+            format!(
+                "The floating IP {address} cannot be routed to a node, because the \
+                 floating-ip-hook fails."
+            ),
+        ),
         None => (
             FLOATING_IP_HOOK_FAILING.severity,
             "Not every node can take over a floating IP.".to_owned(),
@@ -159,7 +168,8 @@ mod tests {
 
     use super::*;
 
-    /// The finding, given the statuses of `Ready` and of the hook's condition on `n1` and `n2`.
+    /// Runs the check with the nodes `n1` and `n2`. Each entry of `nodes` has the status of the
+    /// condition `Ready`, and the status of the condition for the hook.
     fn found(holder: Option<&str>, nodes: [[&str; 2]; 2], earlier: &[Finding]) -> Option<Finding> {
         let node = |(name, [ready, hook]): (&str, [&str; 2])| {
             let node = json!({"metadata": {"name": name}, "status": {"conditions": [

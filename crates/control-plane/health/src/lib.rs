@@ -1,10 +1,12 @@
-//! The checks of a cluster's health, as pure functions from its objects and from [`Facts`] to
-//! findings.
+//! The checks of a cluster's health. Each check is a pure function that reads the cluster's objects
+//! and [`Facts`], and returns findings. A finding describes one problem, with its cause and a
+//! remedy.
 //!
 //! Each module declares the reasons of its findings with [`kontiki_findings::reasons!`]. To add a
-//! finding, add its reason there, raise it, and regenerate the reference (see `reference.rs`).
+//! finding, declare its reason in that macro, create the finding in the check, and regenerate the
+//! reference (see `reference.rs`).
 //!
-//! Not here: I/O, a clock, what was found in earlier rounds.
+//! This crate does no I/O, reads no clock, and does not remember the findings of earlier runs.
 
 mod add_ons;
 mod addresses;
@@ -26,15 +28,15 @@ use kontiki_state::Snapshot;
 
 pub use self::facts::Facts;
 
-/// All that the checks read.
+/// The input of all checks.
 pub struct Input<'a> {
     pub snapshot: &'a Snapshot,
     pub facts: &'a Facts,
     pub now_ms: u64,
 }
 
-/// Runs all checks. The order matters: a check can only name a finding as the cause of its own
-/// findings if that finding is already in the report.
+/// Runs all checks. The order matters: a check can blame a problem on another finding, such as a
+/// dead node, only if that finding is already in the report.
 pub fn check(input: &Input<'_>) -> Report {
     let mut report = Report { checked_unix_ms: input.now_ms, ..Report::default() };
     nodes::check(input, &mut report);

@@ -1,4 +1,5 @@
-//! The check `nodes`. It turns the conditions of each Node into a finding.
+//! The health check `nodes`. It reads the conditions of each Node, and reports at most one problem
+//! (a `Finding`) for each node.
 
 #[cfg(test)]
 mod tests;
@@ -17,10 +18,11 @@ use kontiki_state::Snapshot;
 use crate::Input;
 use crate::hold::hold_until;
 
+// `hold` is how long a problem must last before a notification is sent.
 reasons! {
     list: REASONS;
 
-    /// The hold covers the time until the first agent of a new cluster has joined.
+    /// The hold gives the first node of a new cluster time to join.
     NO_NODES {
         name: "NoNodes",
         checks: [NODES],
@@ -60,7 +62,8 @@ pub(crate) fn check(input: &Input<'_>, report: &mut Report) {
             broken_paths.push(worst.clone());
             finding.caused_by = Some(ObjectRef::cluster());
         }
-        // A node that goes down after a drain is under maintenance, just like a cordoned node.
+        // A node that goes down after a drain is under maintenance. Delay its notification for as
+        // long as that of a cordoned node.
         if worst.is(NODE_NOT_READY) && is_cordoned(&node) && is_empty(input.snapshot, name) {
             finding = finding.with_hold(CORDONED.hold);
         }
@@ -80,7 +83,7 @@ fn finding(object: ObjectRef, cause: &Cause, text: String) -> Option<Finding> {
     Some(finding.with_since(cause.since_ms))
 }
 
-/// Whether a node only has pods that a drain leaves on it.
+/// Whether a node is drained: it has only finished pods, DaemonSet pods and static pods.
 fn is_empty(snapshot: &Snapshot, node: &str) -> bool {
     snapshot.by_field(PODS, "spec.nodeName", node).iter().all(|pod| {
         PodPhase::parse(pod.header.field("status.phase")).is_terminal()
@@ -91,8 +94,9 @@ fn is_empty(snapshot: &Snapshot, node: &str) -> bool {
 
 /// Returns one finding about the cluster for all broken paths between nodes.
 ///
-/// Both ends of a path report it at different times, and neither can tell which end is at fault.
-/// The findings about the single nodes are therefore effects of this finding.
+/// The two nodes of a broken path report it at different times, and neither can tell which node is
+/// at fault. The findings of the individual nodes therefore name this finding as their cause, and
+/// get no notifications of their own.
 fn pod_network(causes: &[Cause]) -> Option<Finding> {
     let first = causes.iter().min_by_key(|it| it.since_ms)?;
     let mut parts = Vec::from_iter(causes.iter().take(MAX_QUOTED_NODES).map(Cause::text));

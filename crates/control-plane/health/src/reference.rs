@@ -1,7 +1,9 @@
-//! Checks the declarations of all reasons, and generates the tables of reasons in
-//! `docs/reference/findings.md` from them. `UPDATE_GOLDEN=1` writes the page.
+//! Tests the reasons that health checks declare with `reasons!`. A reason is a kind of problem,
+//! such as `NodeNotReady`. One test compares the tables in `docs/reference/findings.md` with these
+//! declarations, and rewrites the tables if `UPDATE_GOLDEN=1` is set.
 //!
-//! The rest of the page is written by hand. A comment above each table lists its checks.
+//! The rest of the page is not generated. An HTML comment above each table, called the marker,
+//! lists the checks whose reasons belong in that table.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -61,7 +63,8 @@ fn row(reason: &Reason) -> String {
     )
 }
 
-/// Replaces the table below each marker. A reason goes into the table that lists its first check.
+/// Replaces the table below each marker. If a reason belongs to several checks, the first check
+/// decides which table gets the reason.
 fn with_current_tables(page: &str) -> String {
     let mut remaining = all_reasons();
     let mut updated = String::new();

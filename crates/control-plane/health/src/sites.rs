@@ -1,4 +1,5 @@
-//! The checks of Ingresses, Gateways and routes, and of the certificates that they serve.
+//! The health checks of Ingresses, Gateways and routes, which this module calls sites, and of the
+//! certificates that they serve.
 
 pub(crate) mod endpoints;
 mod faults;

@@ -32,14 +32,14 @@ fn bound_claim(volume: &LocalVolume) -> Option<&str> {
     if volume.is_bound { volume.claim.as_deref() } else { None }
 }
 
-/// `claim` is `namespace/name`.
+/// Returns a reference to a PersistentVolumeClaim. `claim` has the form `namespace/name`.
 fn claim_ref(claim: &str) -> ObjectRef {
     let (namespace, name) = claim.split_once('/').unwrap_or(("", claim));
     ObjectRef::new("persistentvolumeclaims", "PersistentVolumeClaim", namespace, name)
 }
 
-/// Quotes a name for the shell. A name with a NUL byte cannot be quoted or exist, and becomes an
-/// empty word.
+/// Quotes a name for the shell. A name with a NUL byte cannot be quoted, and becomes `''`. No real
+/// object has such a name.
 fn quote(name: &str) -> Cow<'_, str> {
     shlex::try_quote(name).unwrap_or(Cow::Borrowed("''"))
 }

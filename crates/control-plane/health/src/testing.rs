@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 pub(crate) const NOW_MS: u64 = 1_800_000_000_000;
 
-/// The time that many seconds before [`NOW_MS`].
+/// Returns the timestamp that is `seconds` before [`NOW_MS`].
 pub(crate) fn ago(seconds: u64) -> String {
     rfc3339(NOW_MS - seconds * 1000)
 }
@@ -66,7 +66,8 @@ fn resource_and_header(object: &Value) -> (ResourceId, Header) {
     (ResourceId::from_parts(group_of(api_version), &plural), header)
 }
 
-/// Whether the leader would send a finding at [`NOW_MS`], if it had first seen it `age_s` ago.
+/// Whether a notification about the finding would be due at [`NOW_MS`], if the finding first
+/// appeared `age_s` seconds earlier.
 pub(crate) fn is_sent(finding: &Finding, age_s: u64) -> bool {
     let seen_ms = NOW_MS - age_s * 1000;
     let since_ms =

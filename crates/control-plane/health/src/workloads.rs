@@ -1,8 +1,9 @@
 //! The checks of workloads, Jobs and pods.
 //!
-//! A round has two steps. First, `scan` visits all objects and picks the suspects, which are the
-//! objects that may be in trouble. It skips objects that it has marked as healthy in an earlier
-//! round. Then only the suspects are examined, with the same reasoning that `kontiki explain` uses.
+//! The checks run periodically, and each run is called a round. A round has two steps. First,
+//! `scan` visits all objects and picks the suspects, which are the objects that may have a problem.
+//! It skips objects that were marked as healthy in an earlier round. Then only the suspects are
+//! examined, with the same logic that `kontiki explain` uses.
 
 mod autoscalers;
 pub(crate) mod controllers;
@@ -28,7 +29,7 @@ use self::round::Round;
 use crate::Input;
 use crate::facts::machines::counted;
 
-/// The most objects that a check examines in one round.
+/// The maximum number of objects that one check examines in a round.
 const MAX_EXAMINED: usize = 500;
 
 /// The error says which object cannot be decoded.
@@ -47,7 +48,8 @@ pub(crate) fn check(input: &Input<'_>, report: &mut Report) {
             _ => workloads.push(suspect),
         }
     }
-    // An autoscaler may be the effect of its target's finding, so it comes after the workloads.
+    // Examine autoscalers last. An autoscaler may fail only because its target fails, so the
+    // target's problem must already be in the report.
     workloads.sort_by_key(|it| it.key.resource == HORIZONTAL_POD_AUTOSCALERS);
     let n_before = report.findings.len();
     let summary =
@@ -80,8 +82,8 @@ fn examine(
     let mut unchecked = Vec::new();
     if suspects.len() > MAX_EXAMINED {
         suspects = in_turns(suspects);
-        // Count the skipped objects by namespace, so that findings in other namespaces can still be
-        // resolved.
+        // Record the skipped objects per namespace. An earlier problem can then still be reported
+        // as resolved if nothing was skipped in its namespace.
         let mut counts = BTreeMap::new();
         for skipped in suspects.drain(MAX_EXAMINED..) {
             *counts.entry(skipped.key.namespace.to_string()).or_insert(0) += 1;

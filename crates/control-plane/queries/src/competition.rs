@@ -1,5 +1,6 @@
-//! Recognizes add-ons that compete with a built-in component, and names the setting that makes room
-//! for them. Admission turns this into a warning, and the leader's checks into a finding.
+//! Recognizes add-ons that compete with a built-in component, and suggests the command that turns
+//! the built-in component off. Admission shows the result as a warning, and the health checks
+//! report it as a problem.
 
 use k8s_openapi::api::core::v1::Node;
 use kontiki_apimachinery::accessors::node_condition;
@@ -15,8 +16,9 @@ use crate::cluster_settings;
 
 const PROXY_PORTS: [i64; 2] = [80, 443];
 
-/// Pod networks, recognized by the end of their image's repository. A mount of the CNI directory
-/// would be no reliable sign, because plugins that extend the built-in network mount it too.
+/// Known pod network add-ons. Each entry has the end of the image repository and the name of the
+/// add-on. They are recognized by their image and not by a mount of the CNI directory, because
+/// plugins that only extend the built-in network mount that directory too.
 const POD_NETWORKS: [(&str, &str); 6] = [
     ("flannel", "Flannel"),
     ("calico/node", "Calico"),
@@ -34,7 +36,8 @@ pub struct Competition {
     pub remedy: String,
 }
 
-/// Whether a stored workload is worth decoding for [`competition`].
+/// A cheap test on the raw JSON of a workload. If it returns false, the workload need not be
+/// decoded and passed to [`competition`].
 pub fn may_compete(workload: &Object) -> bool {
     let bytes = workload.bytes();
     let json = String::from_utf8_lossy(&bytes);
@@ -96,7 +99,8 @@ pub fn proxy_port_remedy(snapshot: &Snapshot) -> String {
     )
 }
 
-/// The command sets the whole list, so it must repeat the components that are disabled already.
+/// Returns the command that turns off all components in `disabled`. The command replaces the whole
+/// list, so `disabled` must include the components that are already turned off.
 fn disable_command(disabled: Disabled) -> String {
     let Disabled { load_balancer, ingress, dns, pod_network, services, network_policies } =
         disabled;
@@ -147,7 +151,7 @@ fn proxy_port(port: &Value, field: &str) -> Option<i64> {
     port[field].as_i64().filter(|number| is_tcp && PROXY_PORTS.contains(number))
 }
 
-/// Finds a port of the proxy (80 or 443) that a pod binds on all addresses of its node.
+/// Returns port 80 or 443 if a pod binds that port on all addresses of its node.
 fn host_port(pod: &Value) -> Option<i64> {
     let field = if pod["hostNetwork"] == true { "containerPort" } else { "hostPort" };
     let containers = items(&pod["containers"]).iter().chain(items(&pod["initContainers"]));
@@ -157,8 +161,8 @@ fn host_port(pod: &Value) -> Option<i64> {
         .find_map(|port| proxy_port(port, field))
 }
 
-/// Finds a port of the proxy (80 or 443) that a LoadBalancer Service asks for at the nodes'
-/// addresses. Services only use those addresses if the cluster has no address pool.
+/// Returns port 80 or 443 if a LoadBalancer Service asks for that port on the nodes' own addresses.
+/// A Service only gets the nodes' addresses if the cluster has no address pool.
 fn port_at_node_addresses(snapshot: &Snapshot, service: &Value) -> Option<i64> {
     let spec = &service["spec"];
     let settings = cluster_settings(snapshot);

@@ -34,7 +34,7 @@ pub fn gateway_addresses(snapshot: &Snapshot, gateway: &Gateway) -> GatewayAddre
             )),
             None if of_pool.is_empty() => of_nodes_unless_reserved(snapshot, gateway, others),
             None => GatewayAddresses::NotUsable(
-                "spec.addresses must name either addresses of nodes or of the pool".to_owned(),
+                "spec.addresses cannot mix node addresses with addresses from the pool".to_owned(),
             ),
         };
     }

@@ -216,9 +216,9 @@ fn problem(host: &str, other: &RouteObject) -> Problem {
     let kind = other.kind();
     let name = other.name();
     let message = format!(
-        "the host {host} is also used by {kind} {name}, so each of the two can get the other's \
-         requests. An administrator can list the namespaces that may use the host in the setting \
-         reserved-hosts."
+        "the host {host} is also used by {kind} {name}, so either object may receive requests that \
+         are meant for the other. An administrator can list the namespaces that may use the host \
+         in the setting reserved-hosts."
     );
     Problem { kind: ProblemKind::HostConflict, message }
 }

@@ -1,4 +1,5 @@
-//! Finds the Ingresses that name a Secret or a Service, without reading the others.
+//! An index from Secrets and Services to the Ingresses that refer to them. It avoids reading all
+//! Ingresses for each lookup.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +16,8 @@ pub struct IngressIndex {
 }
 
 impl IngressIndex {
-    /// Returns the old and the new state of each Ingress that has changed since the last call.
+    /// Updates the index. Returns the old and the new state of each Ingress that has changed since
+    /// the last call.
     pub fn update(&mut self, snapshot: &Snapshot) -> Vec<Arc<Object>> {
         let current = snapshot.collection(INGRESSES);
         let mut changed = Vec::new();
@@ -40,7 +42,7 @@ impl IngressIndex {
         changed
     }
 
-    /// The Ingresses of any class that name a Secret or a Service.
+    /// Returns the Ingresses, of any class, that refer to the Secret or Service `key`.
     pub fn users<'a>(&'a self, key: &Key) -> impl Iterator<Item = &'a Key> + use<'a> {
         self.users.get(key).into_iter().flatten()
     }

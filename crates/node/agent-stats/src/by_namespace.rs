@@ -1,5 +1,6 @@
-//! Runs measurements in a separate queue for each namespace. A pod can make itself slow to measure,
-//! which must not delay other namespaces.
+//! Runs measurements of pods, such as their disk usage, in a separate queue for each namespace. A
+//! pod can make its own measurement slow, and that must not delay the measurements in other
+//! namespaces.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use futures::future::join_all;
 use futures::{StreamExt as _, stream};
 
 /// Runs up to `concurrency` measurements of each namespace at a time, and returns the results that
-/// arrive within `timeout`. Each measurement comes with its namespace.
+/// arrive within `timeout`. Each entry of `measurements` is a namespace and a future.
 pub async fn measure<F: Future>(
     measurements: Vec<(String, F)>,
     concurrency: usize,

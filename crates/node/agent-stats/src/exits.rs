@@ -8,8 +8,8 @@ use k8s_openapi::api::core::v1::{
 use kontiki_base::exposition::Exposition;
 use parking_lot::Mutex;
 
-/// The maximum number of label combinations. Further exits share one series, as in the agent's
-/// other metrics.
+/// The maximum number of label combinations. Exits with any further combination are counted in the
+/// single series `OTHERS`.
 const MAX_SERIES: usize = 2048;
 const OTHERS: &str = r#"{container_type="others",exit_code="others",reason="others"}"#;
 
@@ -18,7 +18,7 @@ const OTHERS: &str = r#"{container_type="others",exit_code="others",reason="othe
 pub struct ExitCounts(Mutex<BTreeMap<String, u64>>);
 
 impl ExitCounts {
-    /// Counts the exits that the `new` status of a pod shows for the first time.
+    /// Counts the container exits that appear in a pod's `new` status but not in its `old` status.
     pub fn observe(&self, old: &PodStatus, new: &PodStatus) {
         for (container_type, old, new) in [
             ("init_container", &old.init_container_statuses, &new.init_container_statuses),

@@ -64,7 +64,8 @@ pub enum LocalVolumeError {
     #[error("a directory cannot be a volume of mode Block")]
     Block,
     #[error(
-        "a directory of one node cannot be mounted {0}: use ReadWriteOnce, or the StorageClass of a network file system"
+        "a local volume is a directory on one node, and does not support the access mode {0}. Use \
+         ReadWriteOnce, or a StorageClass for a network file system."
     )]
     AccessMode(String),
 }

@@ -145,6 +145,7 @@ fn unusable_entries_of_a_bundle_leave_the_others_usable() {
     let bundle = format!("a comment\n{broken}{previous}{}", root.pem());
     assert_eq!(verify(&bundle, &[&server]), Ok(()));
     assert_eq!(verify(&bundle.replace('\n', "\r\n"), &[&server]), Ok(()));
-    // A bundle from the operator's own configuration is rejected as soon as it is set.
+    // `Trust::from_pem` is stricter and rejects this bundle. It reads the operator's own
+    // configuration, where a mistake should be reported at once.
     assert!(Trust::from_pem(&bundle).is_err());
 }

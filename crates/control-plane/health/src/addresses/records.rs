@@ -1,5 +1,6 @@
-//! Reads what the allocator, Gateways and nodes have recorded about addresses. Each object is
-//! decoded once for each of its revisions.
+//! Reads what the address allocator, Gateways and nodes have recorded about the addresses of the
+//! pool. A node "holds" an address if it has the address on its network interface. Decoded objects
+//! are cached until the object changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -62,13 +63,14 @@ pub(super) struct Pool {
     pub refusals: Vec<Refusal>,
 }
 
-/// The object that uses an address: the oldest Service with that address, a Gateway, or the
-/// cluster, which stands for all Ingresses.
+/// The object that uses an address. This is the oldest Service with that address, or a Gateway. For
+/// an address that all Ingresses share, it is the cluster itself.
 pub(super) struct User {
     pub object: ObjectRef,
     /// Whether only a node with an endpoint of the Service can hold the address.
     needs_endpoint: bool,
-    /// Whether this is the virtual IP of the API. A replica holds that address instead of a node.
+    /// Whether this is the virtual IP of the API server. A control-plane replica holds that address
+    /// instead of a node.
     is_virtual_ip: bool,
 }
 
@@ -105,8 +107,9 @@ impl Pool {
 }
 
 impl User {
-    /// Whether some node should hold the address now. An address that follows the pods of a Service
-    /// needs no holder while no pod is ready. The check of the workload reports that case.
+    /// Whether some node should hold the address now. Some addresses can only be held by a node
+    /// with an endpoint of the Service. Such an address needs no holder while the Service has no
+    /// ready pod. The workload's own check reports the missing pods.
     pub(super) fn needs_holder(&self, snapshot: &Snapshot) -> bool {
         let has_endpoint = || {
             let labels = [("kubernetes.io/service-name", self.object.name.as_str())];

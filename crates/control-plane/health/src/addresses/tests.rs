@@ -21,7 +21,8 @@ fn record(addresses: &Value) -> Value {
     config_map(&pool_addresses_key().name, POOL_ADDRESSES_FIELD, &record)
 }
 
-/// A Service has `.1`, and the Ingresses have `.2`.
+/// The allocator's record for a pool in which a Service uses 192.0.2.1 and the Ingresses use
+/// 192.0.2.2.
 fn pool() -> Value {
     record(&json!({"192.0.2.1": {"service": ["shop", "db"]}, "192.0.2.2": {"needsProxy": true}}))
 }
@@ -34,7 +35,8 @@ fn node(name: &str, ready: &str, message: &str) -> Value {
     object("v1", "Node", name, json!({"status": {"conditions": conditions}}))
 }
 
-/// Runs the check as if the check `nodes` had already reported the node `dead`.
+/// Runs the check as if the check `nodes` had already reported a problem with the node named
+/// `dead`.
 fn run(objects: impl IntoIterator<Item = Value>) -> Report {
     let dead = kontiki_findings::testing::finding(
         Check::NODES,
@@ -173,9 +175,9 @@ fn lost_default_route_is_a_warning_about_its_node() {
         node("dead", "Unknown", lost),
     ]);
     assert_eq!(summary(&report), ["node/b NoDefaultRoute"]);
-    assert!(report.findings[0].cause.contains("has left 192.0.2.1"));
+    assert!(report.findings[0].cause.contains("192.0.2.1 has moved"));
     let report = run([pool(), node("a", "True", &format!("{BOTH}; {lost}"))]);
-    assert!(report.findings[0].cause.contains("no better node"));
+    assert!(report.findings[0].cause.contains("no other node is in a better state"));
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! The check `settings`. It verifies that all replicas use the same settings, and that the stored
-//! settings are in effect.
+//! The health check `settings`. It verifies that all control-plane replicas use the same settings,
+//! and that the settings stored in the cluster are in effect.
 
 use kontiki_client::settings::{ReplicaState, Row, Settings, Source, disagree};
 use kontiki_findings::{Check, Finding, ObjectRef, Reason, Report, reasons};
@@ -9,7 +9,8 @@ use crate::facts::Facts;
 use crate::facts::machines::{LONG_HOLD, Machines, summarize_unchecked};
 use crate::storage::BACKUP_TO;
 
-// The holds are long, because replicas differ during an upgrade or a change of their config files.
+// `hold` is how long a problem must last before a notification is sent. It is long here, because
+// replicas are expected to differ during an upgrade, or while their config files are being changed.
 reasons! {
     list: REASONS;
 
@@ -41,7 +42,7 @@ reasons! {
     }
 }
 
-/// A longer value, such as a whole file, is left out of a finding.
+/// A value with more characters than this, such as a whole file, is not quoted in a message.
 const MAX_SHOWN_CHARS: usize = 60;
 
 struct Problem {
@@ -91,7 +92,7 @@ fn problems(facts: &Facts, settings: &Settings) -> Vec<Problem> {
             });
         }
     }
-    // If backups fail, the check of backups reports the problem with their destination.
+    // Skip `backup.to` if backups are failing, because the check `backups` already reports that.
     let backups_fail = facts.backups.problem.is_some() || facts.backups.failure.is_some();
     for (key, rows) in keys.iter().filter(|(key, _)| **key != BACKUP_TO || !backups_fail) {
         problems.extend(rows.iter().filter_map(|row| {

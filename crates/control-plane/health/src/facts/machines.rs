@@ -1,5 +1,6 @@
-//! Matches replicas with the nodes on the same machine, and finds the finding that explains why a
-//! machine does not answer. Checks use this to report a dead machine only once.
+//! Matches each control-plane replica with the node on the same machine, and tells whether a
+//! machine is already reported as down. The health checks use this to report a dead machine only
+//! once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -16,16 +17,18 @@ use kontiki_state::{Object, Snapshot};
 use super::{Facts, NodeStorage, Replica};
 use crate::Input;
 
-/// The hold time for a state that is not urgent and should end soon, such as a step of an upgrade.
+/// How long a problem must last before a notification is sent, if the problem is not urgent and
+/// should end soon. An example is a step of an upgrade.
 pub(crate) const LONG_HOLD: Duration = Duration::from_secs(3600);
-/// The hold time for advice. It is long, so that nobody is notified while setting up a cluster.
+/// How long a notification is delayed if it only gives advice. The delay is long, so that nobody is
+/// notified while setting up a cluster.
 pub(crate) const ADVICE_HOLD: Duration = Duration::from_secs(24 * 3600);
 
 /// The fields of a Node that these checks need. They are cached with the stored object.
 #[derive(Default)]
 pub(crate) struct NodeView {
-    /// Whether the node can be asked. A node that is not ready still answers, unless its `Ready`
-    /// condition is `Unknown`.
+    /// Whether the node answers requests. A node that is not ready still answers, unless its
+    /// `Ready` condition is `Unknown`.
     is_connected: bool,
     pub(crate) runs_kubelet: bool,
     pub(crate) runs_docker: bool,
@@ -66,7 +69,7 @@ pub fn connected_agents(snapshot: &Snapshot) -> Vec<Arc<str>> {
 /// What is known about the storage of a node.
 pub(crate) enum Storage<'a> {
     Listed(&'a NodeStorage),
-    /// The node does not answer, and has a finding that says why.
+    /// The node does not answer, and the check `nodes` has already reported that.
     Down,
     Unchecked(&'a str),
 }
@@ -144,8 +147,9 @@ impl<'a> Machines<'a> {
 
 /// Returns a finding which says that a machine was not checked because it is down.
 ///
-/// An entry in `Coverage::unchecked` would say the same, but it would also keep the findings about
-/// other machines from ending.
+/// The machine is not listed in `Coverage::unchecked` instead, because none of a check's findings
+/// count as resolved while that list has entries. That would also affect the findings about other
+/// machines.
 pub(crate) fn not_checked(
     check: &Check,
     machine: ObjectRef,

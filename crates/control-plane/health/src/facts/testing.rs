@@ -1,4 +1,5 @@
-//! A healthy cluster of three machines, `m1` to `m3`, for the tests of checks that read facts.
+//! A healthy cluster of three machines, `m1` to `m3`, for the tests of the health checks that read
+//! `Facts`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -138,7 +139,7 @@ impl Cluster {
         report
     }
 
-    /// The findings that are not effects of another finding.
+    /// The findings that are root causes, which means that they have no `caused_by`.
     pub(crate) fn causes(&self) -> Vec<Finding> {
         self.report().findings.into_iter().filter(|it| it.caused_by.is_none()).collect()
     }

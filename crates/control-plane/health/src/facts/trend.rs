@@ -14,12 +14,12 @@ const SAMPLE_MS: u64 = 30_000;
 
 struct Window {
     segment_ms: u64,
-    /// How far ahead the window's rate is trusted.
+    /// How far into the future the growth rate of this window is extrapolated.
     horizon_ms: u64,
 }
 
-/// The short window finds a runaway writer within minutes. The long window finds slow growth a day
-/// ahead.
+/// The short window finds a runaway writer within minutes. The long window detects slow growth, and
+/// warns a day before the disk is full.
 const WINDOWS: [Window; 2] = [
     Window { segment_ms: MINUTE_MS, horizon_ms: HOUR_MS },
     Window { segment_ms: 30 * MINUTE_MS, horizon_ms: 24 * HOUR_MS },
@@ -35,7 +35,7 @@ pub struct Trend(VecDeque<(u64, u64)>);
 pub struct Growth([Option<u64>; 2]);
 
 impl Trend {
-    /// Adds a sample with the time of a monotonic clock.
+    /// Adds a sample, and returns the current growth. `now_ms` must come from a monotonic clock.
     pub fn record(&mut self, now_ms: u64, free_bytes: u64) -> Growth {
         if self.0.back().is_none_or(|(at_ms, _)| now_ms >= at_ms + SAMPLE_MS) {
             self.0.push_back((now_ms, free_bytes));

@@ -1,4 +1,5 @@
-//! Finds out why a Service has no ready endpoints, and which finding explains that.
+//! Finds out why a Service has no ready endpoints. If an earlier health check has already reported
+//! a problem (a finding) with the workload, a pod or a node, that problem is named as the cause.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::rc::Rc;
@@ -22,6 +23,7 @@ use serde::Deserialize;
 use super::faults::{Fault, reference};
 use crate::workloads::owner_of;
 
+// `hold` is how long a problem must last before a notification is sent.
 reasons! {
     list: REASONS;
 
@@ -31,9 +33,9 @@ reasons! {
         severity: Error,
         hold: Duration::from_mins(1),
         page: "guides/explain#follow-a-request",
-        meaning: "A backend or a LoadBalancer Service has no ready endpoints. If its workload has \
-                  a finding, this is part of that message. Pods that are only starting, or that \
-                  `compose stop` has stopped, are not reported.",
+        meaning: "A backend or a LoadBalancer Service has no ready endpoints. If the workload \
+                  behind the Service has a finding too, both are sent in one notification. Nothing \
+                  is reported if the pods are still starting, or were stopped with `compose stop`.",
     }
 
     /// The hold is long, because people often restart a workload by scaling it down and up again.
@@ -48,7 +50,7 @@ reasons! {
 }
 
 const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
-/// The number of a Service's pods that are searched for a cause.
+/// The maximum number of pods that are examined for one Service.
 const MAX_EXAMINED_PODS: usize = 16;
 const WORKLOADS: [(&ResourceId, &str); 5] = [
     (DEPLOYMENTS, "Deployment"),
@@ -59,7 +61,7 @@ const WORKLOADS: [(&ResourceId, &str); 5] = [
 ];
 
 /// Checks the endpoints of Services. It caches the results, so that each Service is checked only
-/// once in a round.
+/// once in each run of the checks.
 pub(super) struct Endpoints<'a> {
     snapshot: &'a Snapshot,
     /// The workloads, pods and nodes that have a finding.
@@ -108,7 +110,7 @@ impl<'a> Endpoints<'a> {
     fn check(&mut self, key: &Key, wanted: Option<&Port>) -> Option<Fault> {
         let label = [(SERVICE_NAME_LABEL, &*key.name)];
         let slices = self.snapshot.by_labels(ENDPOINT_SLICES, &key.namespace, &label);
-        // A slice that cannot be decoded gives the nodes no endpoints either.
+        // Skip a slice that cannot be decoded, because the nodes cannot use its endpoints either.
         let ready = || slices.iter().filter_map(|slice| slice.project(ReadyPorts::new).ok());
         if wanted.is_none() && ready().any(|ports| !ports.0.is_empty()) {
             return None;
@@ -136,8 +138,9 @@ impl<'a> Endpoints<'a> {
         }
     }
 
-    /// Explains why a Service with the selector `labels` has no endpoints. Returns `None` if its
-    /// pods are only starting, because their workload gets a finding if that takes too long.
+    /// Explains why a Service with the selector `labels` has no endpoints. Returns `None` if the
+    /// pods are still starting. If the start takes too long, the check of the workload reports
+    /// that.
     fn explain(
         &mut self,
         key: &Key,
@@ -202,7 +205,7 @@ impl<'a> Endpoints<'a> {
 fn scaled_to_zero(service: &str, workload: &ObjectRef) -> Fault {
     let cause =
         format!("Service {service} has no endpoints, because {workload} is scaled to zero.");
-    // The names of namespaces and workloads have no character that a shell interprets.
+    // The command needs no quoting, because these names cannot contain shell metacharacters.
     let ObjectRef { namespace, name, .. } = workload;
     let kind = workload.kind.to_lowercase();
     let command = format!("kubectl scale -n {namespace} {kind}/{name} --replicas=1");
@@ -216,7 +219,7 @@ fn scaled_to_zero(service: &str, workload: &ObjectRef) -> Fault {
 fn index_workloads(snapshot: &Snapshot, namespace: &str) -> WorkloadsByLabel {
     let mut index = WorkloadsByLabel::new();
     for (resource, kind) in WORKLOADS {
-        // A ReplicaSet with an owner is a revision of a Deployment.
+        // Skip a ReplicaSet that has an owner, because it is only a revision of a Deployment.
         let is_top = |it: &Arc<Object>| resource != REPLICA_SETS || it.header.owners.is_empty();
         for object in snapshot.list(resource, Some(namespace), None).filter(is_top) {
             if let Ok(workload) = object.project(|it| json::from_slice::<Workload>(&it.bytes())) {

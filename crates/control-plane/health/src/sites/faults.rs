@@ -1,5 +1,7 @@
-//! Turns the faults of Ingresses, Gateways, routes and Services into findings. Each object gets at
-//! most one finding. If several objects share a fault, one finding becomes the cause of the others.
+//! Turns the faults of Ingresses, Gateways, routes and Services into findings, which are the
+//! entries of the health report. Each object gets at most one finding. If several objects share a
+//! fault, one of their findings is marked as the cause of the others, so that only one notification
+//! is sent.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -8,7 +10,7 @@ use kontiki_findings::{Finding, ObjectRef, Reason, Remedy, Severity};
 use kontiki_routes::{Host, certificate};
 use kontiki_state::{Object, Revision};
 
-/// The number of faults that the text of a finding names.
+/// The maximum number of faults that are described in one finding.
 const MAX_NAMED: usize = 3;
 
 /// One thing that is wrong with an object.
@@ -19,8 +21,8 @@ pub(super) struct Fault {
     pub cause: String,
     pub remedy: Remedy,
     pub caused_by: Option<ObjectRef>,
-    /// A key for what is broken, such as a Secret, if other objects can depend on it too. Faults
-    /// with the same key give only one notification.
+    /// Identifies the broken dependency, such as a Secret, if other objects can use it too. Faults
+    /// with the same key cause only one notification.
     pub shared: Option<String>,
 }
 
@@ -63,8 +65,9 @@ struct Entry {
     finding: Finding,
     shared: Option<String>,
     /// Among the objects that share a fault, the object with the lowest rank is reported as the
-    /// cause. A site ranks before a Service. Then the oldest object comes first, so that a new
-    /// object does not take over a finding that was already sent.
+    /// cause. Ingresses, Gateways and routes rank before Services. Within each group, older objects
+    /// rank first, so that creating an object does not change the cause after a notification has
+    /// been sent.
     rank: (bool, Revision),
 }
 

@@ -20,6 +20,7 @@ use super::objects::Sites;
 use crate::Input;
 use crate::facts::machines::counted;
 
+// `hold` is how long a problem must last before a notification is sent.
 reasons! {
     list: REASONS;
 
@@ -37,11 +38,11 @@ reasons! {
         name: "CertificateExpiring",
         checks: [HTTPS],
         severity: Warning,
-        severity_note: "error in the last quarter of the time in which it is reported",
+        severity_note: "error once three quarters of the warning period have passed",
         hold: Duration::from_mins(1),
         page: "reference/https#expiring-certificates",
-        meaning: "A certificate is in the last eighth of its life, but at most in its last 21 \
-                  days.",
+        meaning: "A certificate expires soon. The warning period is the last eighth of its \
+                  lifetime or the last 21 days, whichever is shorter.",
     }
 
     CERTIFICATE_NOT_ISSUED {
@@ -50,8 +51,8 @@ reasons! {
         severity: Error,
         hold: Duration::from_mins(1),
         page: "reference/https#hosts-that-fail-validation",
-        meaning: "Kontiki has not obtained a certificate, or has left out one of its hosts. The \
-                  finding quotes the issuer's last error.",
+        meaning: "Kontiki has not obtained a certificate, or has obtained one that lacks some of \
+                  the hosts. The finding quotes the issuer's last error.",
     }
 
     CERTIFICATE_MISSING {
@@ -82,7 +83,7 @@ reasons! {
     }
 }
 
-/// The number of an object's events that are searched for the issuer's last error.
+/// The maximum number of Events that are searched for the last error of the certificate issuer.
 const MAX_SEARCHED_EVENTS: usize = 256;
 const ISSUER_REMEDY: &str = "Check that each host resolves to this cluster and that port 80 is \
                              open, or remove the hosts that have moved away. Kontiki keeps trying. \
@@ -139,7 +140,8 @@ pub(super) fn check(input: &Input<'_>, sites: &Sites, report: &mut Report) {
                 is_requested: has_issuer && uses_issuer && *it.namespace == *owner.key.namespace,
             })
         });
-        // The issuer has nothing to order for a listener that has neither a hostname nor routes.
+        // A listener without a hostname and without routes has no hosts for which the issuer could
+        // request a certificate. Its Secret is therefore expected to be missing.
         let is_idle = |it: &Use<'_>| {
             it.is_requested && it.hosts.is_empty() && snapshot.get(&it.secret).is_none()
         };
@@ -167,7 +169,7 @@ fn attached_hosts(sites: &Sites) -> BTreeMap<ParentKey, Vec<(&ParentRef, &[Host]
 /// Returns the hosts that each certificate of a listener must cover.
 fn hosts_of(listener: &ListenerState, routes: &[(&ParentRef, &[Host])]) -> Vec<Host> {
     // The hosts of the routes only count if the listener has no hostname and a single certificate.
-    // Several certificates could each cover a part of these hosts.
+    // With several certificates, each certificate may cover only some of the hosts.
     if listener.host() != Host::Any || listener.secrets.len() != 1 {
         return vec![listener.host()];
     }
@@ -259,7 +261,8 @@ impl Use<'_> {
     }
 }
 
-/// Whether the last quarter of the warning period has begun.
+/// Whether the certificate is about to expire. Warnings begin some time before the expiry, and this
+/// is true in the last quarter of that time.
 fn is_urgent(certificate: &TlsCertificate, now_ms: u64) -> bool {
     certificate.not_after_ms.saturating_sub(now_ms) < certificate.warning_period_ms() / 4
 }

@@ -1,4 +1,5 @@
-//! Reads Ingresses, Gateways and routes. Each revision of an Ingress or a route is decoded once.
+//! Reads Ingresses, Gateways and routes for the health checks. A decoded Ingress or route is cached
+//! until the object changes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,14 +14,14 @@ use kontiki_routes::ingress::{self, Claim};
 use kontiki_routes::{Backend, Host, Port, Problem, issuance};
 use kontiki_state::{Object, Snapshot};
 
-/// The Ingresses, Gateways and routes that are not being deleted. All lists are empty while the
-/// component `ingress` is disabled.
+/// The Ingresses, Gateways and routes that are not being deleted. All lists are empty if the
+/// built-in ingress proxy is disabled.
 #[derive(Default)]
 pub(super) struct Sites {
     pub ingresses: Vec<(Arc<Object>, Arc<IngressView>)>,
     /// The Ingresses that Kontiki does not serve.
     pub other_ingresses: Vec<(Arc<Object>, Arc<IngressView>)>,
-    /// The routes of all controllers.
+    /// All routes, including the routes that belong to other Gateway controllers.
     pub routes: Vec<(Arc<Object>, Arc<RouteView>)>,
     pub gateways: Gateways,
     /// Describes the objects that cannot be decoded, for `Coverage::unchecked`.
@@ -35,8 +36,8 @@ pub(super) struct IngressView {
     pub certificates: Vec<(String, Vec<Host>)>,
     /// Whether the cluster's issuer may create the missing Secrets of this Ingress.
     pub uses_issuer: bool,
-    /// The cached translation. It is `None` if the translation depends on a Secret, which can
-    /// change while the Ingress stays the same.
+    /// The cached result of translating the Ingress into proxy routes. It is `None` if the result
+    /// depends on a Secret, because the Secret can change while the Ingress stays the same.
     translation: Option<Arc<Translation>>,
 }
 
@@ -128,7 +129,8 @@ impl IngressView {
 
 impl Translation {
     fn new(snapshot: &Snapshot, decoded: &Ingress) -> Arc<Self> {
-        // Any `Claim` works here, because it only affects the rules for older agents.
+        // `Claim` says why Kontiki serves the Ingress. Its value does not matter here, because it
+        // only affects the routing rules that are generated for older agents.
         let translated = ingress::translate(decoded, Claim::Own, &SnapshotResolver(snapshot));
         let mut backends = Vec::from_iter(translated.routes.backends().cloned());
         backends.dedup();

@@ -1,6 +1,6 @@
 //! Checks what nodes report about their ingress proxies: whether the proxy serves, and whether its
-//! default certificate is valid. If several nodes have the same fault, the first node's finding
-//! becomes the cause of the others.
+//! default certificate is valid. If several nodes have the same fault, the first node is reported
+//! as the cause for all of them, so that only one notification is sent.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,6 +17,7 @@ use kontiki_routes::{NODE_CONDITION, NODE_LABEL};
 use super::https::{CERTIFICATE_EXPIRED, CERTIFICATE_EXPIRING, CERTIFICATE_INVALID};
 use crate::Input;
 
+// `hold` is how long a problem must last before a notification is sent.
 reasons! {
     list: REASONS;
 
@@ -24,14 +25,15 @@ reasons! {
         name: "ProxyNotServing",
         checks: [ROUTES],
         severity: Warning,
-        severity_note: "error if no node serves",
+        severity_note: "error if no node's proxy works",
         hold: Duration::from_mins(1),
         page: "guides/ingress#if-requests-fail",
         meaning: "A node's proxy does not run, or its port 80 or 443 is taken.",
     }
 }
 
-/// Call this only if the cluster has something to serve.
+/// Returns the problems of the nodes' proxies. Call this only if the cluster has an Ingress or a
+/// route, because the proxies are not needed otherwise.
 pub(super) fn findings(input: &Input<'_>) -> Vec<Finding> {
     // Skip nodes that cannot be decoded or are not ready. The check `nodes` reports them.
     let nodes = input.snapshot.list(NODES, None, None);
@@ -42,7 +44,8 @@ pub(super) fn findings(input: &Input<'_>) -> Vec<Finding> {
     let is_served = nodes.iter().any(|node| serves(node));
     let mut found = Vec::new();
     for node in &nodes {
-        // The nodes of a local cluster share one machine, so only one of them gets the ports.
+        // The nodes of a local cluster share one machine, so only one of them can bind the ports.
+        // That is no problem as long as one proxy serves.
         if !(is_served && input.facts.is_local) {
             found.extend(not_serving(node, is_served));
         }

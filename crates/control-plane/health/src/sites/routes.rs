@@ -16,6 +16,7 @@ use super::endpoints::Endpoints;
 use super::faults::{Fault, Findings};
 use super::objects::{IngressView, RouteView, Sites};
 
+// `hold` is how long a problem must last before a notification is sent.
 reasons! {
     list: REASONS;
 
@@ -25,8 +26,8 @@ reasons! {
         severity: Error,
         hold: Duration::from_mins(1),
         page: "guides/explain#follow-a-request",
-        meaning: "An Ingress or a route names a Service or a port that does not exist, or that it \
-                  may not use.",
+        meaning: "An Ingress or a route refers to a Service or a port that does not exist, or to a \
+                  backend that it is not allowed to use.",
     }
 
     ROUTE_NOT_ACCEPTED {
@@ -35,8 +36,10 @@ reasons! {
         severity: Error,
         hold: Duration::from_mins(1),
         page: "reference/ingress#warnings-and-events",
-        meaning: "An Ingress, a Gateway, a listener or a route is not served. Its class or Gateway \
-                  is missing or refuses it, its host is reserved, or it is closed or too large.",
+        meaning: "An Ingress, a Gateway, a listener or a route is not served. Possible causes are \
+                  a missing class or Gateway, a Gateway that refuses the route, a host that is \
+                  reserved for another namespace, an Ingress that refuses all requests, and an \
+                  object that is too large.",
     }
 
     HOST_CONFLICT {
@@ -55,8 +58,8 @@ struct Checker<'a> {
     snapshot: &'a Snapshot,
     gateways: &'a Gateways,
     endpoints: Endpoints<'a>,
-    /// The hosts that appear in several namespaces. Only objects with such a host are searched for
-    /// conflicts.
+    /// The hosts that are used in several namespaces. Only the objects that use such a host need to
+    /// be checked for conflicts.
     contested: HashSet<String>,
     host_index: HostIndex,
 }
@@ -91,7 +94,8 @@ pub(super) fn check(snapshot: &Snapshot, sites: &Sites, report: &mut Report) {
     for (object, view) in &sites.ingresses {
         findings.add(object, "Ingress", &view.hosts, checker.ingress(object, view));
     }
-    // An address shows that another controller serves the Ingress, even without an IngressClass.
+    // Skip an Ingress that has an address. Another controller is serving that Ingress, even if its
+    // IngressClass does not exist.
     for (object, view) in sites.other_ingresses.iter().filter(|(_, view)| !view.has_address) {
         let problem = ingress::class_problem(view.class.as_deref(), &SnapshotResolver(snapshot));
         let fault = problem.and_then(|it| refusal(object, it));
@@ -116,8 +120,9 @@ pub(super) fn check(snapshot: &Snapshot, sites: &Sites, report: &mut Report) {
 impl Checker<'_> {
     fn ingress(&mut self, object: &Object, view: &IngressView) -> Vec<Fault> {
         let translation = view.translation(self.snapshot, object);
-        // Only exact hosts can violate a reservation. A wildcard rule is expected to leave out the
-        // reserved hosts.
+        // The setting `reserved-hosts` reserves hosts for namespaces. Only exact hosts can violate
+        // such a reservation. A wildcard rule that also matches hosts reserved for other namespaces
+        // simply does not serve those hosts, which is no fault.
         let exact = view.hosts.iter().filter(|host| host.is_exact()).cloned().collect();
         let reserved = reserved_hosts(self.snapshot).problems(&exact, &object.key.namespace);
         let problems = translation.problems.iter().cloned().chain(reserved);
@@ -130,8 +135,8 @@ impl Checker<'_> {
         faults
     }
 
-    /// Returns the faults of a route. They are read from the route's status, which is up to date
-    /// within moments and much cheaper than evaluating the route.
+    /// Returns the faults of a route. The faults are read from the route's status, because that is
+    /// much cheaper than evaluating the route, and the status lags only briefly.
     fn route(
         &mut self,
         object: &Object,
@@ -165,9 +170,10 @@ impl Checker<'_> {
         }
         match own.iter().find_map(|it| it.unresolved_reference()) {
             Some(condition) if condition.is_backend_missing() => {
-                // Prefer the text that an Ingress gets for this backend, so that both findings are
-                // grouped under one cause. Skip backends in other namespaces, because the route may
-                // lack the ReferenceGrant to learn about them.
+                // Describe the missing backend in the same words as for an Ingress. Faults with the
+                // same text are grouped into one notification. Skip backends in other namespaces:
+                // without a ReferenceGrant, the owner of the route must not learn whether they
+                // exist.
                 let mut near =
                     view.backends.iter().filter(|it| *it.namespace == *object.key.namespace);
                 let missing = near.find_map(|backend| self.missing_backend(backend));
@@ -211,8 +217,9 @@ fn backend_missing(cause: &str) -> Fault {
 /// Returns the faults of a Gateway or a ListenerSet. Other checks cover its address and its
 /// certificates.
 fn of_parent(object: &Object, parent: &Parent) -> Vec<Fault> {
-    // A wildcard listener that leaves out a reserved host also has the problem `HostReserved`. That
-    // listener is still served, so the problem only counts if a listener is refused.
+    // `HostReserved` is also reported for a wildcard listener that merely overlaps with a reserved
+    // host. Such a listener still serves its other hosts. So `HostReserved` only counts as a fault
+    // if a listener is actually refused.
     let has_refusal = parent.listeners.iter().any(|it| it.refusal().is_some());
     let problems = parent.problems().into_iter();
     let problems = problems.filter(|it| it.kind != ProblemKind::HostReserved || has_refusal);

@@ -1,4 +1,4 @@
-//! Runs the checks of sites on snapshots.
+//! Helpers for testing the health checks of Ingresses, Gateways and routes.
 
 mod https;
 mod proxies;
@@ -58,7 +58,8 @@ fn gateway(listener: Value) -> Vec<Value> {
     ]
 }
 
-/// A route from `edge` to `web`. `failed` is the type and the reason of a condition that is false.
+/// An HTTPRoute from the Gateway `edge` to the Service `web`. If `failed` is set, it has the type
+/// and the reason of a status condition that is `False`.
 fn route(name: &str, failed: Option<(&str, &str)>) -> Value {
     let conditions = ["Accepted", "ResolvedRefs"].map(|type_| match failed {
         Some((it, reason)) if it == type_ => {

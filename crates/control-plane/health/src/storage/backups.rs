@@ -1,5 +1,5 @@
-//! The check `backups`. It covers the scheduled snapshots, and the destination that they share with
-//! the backups of volumes.
+//! The health check `backups`. It covers the scheduled snapshots of the cluster's store. It also
+//! covers the backup destination, which both snapshots and volume backups are written to.
 
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use crate::Input;
 use crate::facts::machines::{ADVICE_HOLD, LONG_HOLD, Machines};
 use crate::facts::{BackupFailure, Backups, ClaimBackups, Facts, Replica, VolumeBackups};
 
+// `hold` is how long a problem must last before a notification is sent.
 reasons! {
     list: REASONS;
 
@@ -20,7 +21,8 @@ reasons! {
         severity: Error,
         hold: Duration::ZERO,
         page: "operate/backups#schedule-backups",
-        meaning: "A snapshot has failed, or the destination has failed for a volume.",
+        meaning: "A snapshot has failed, or a volume backup has failed because of the backup \
+                  destination.",
     }
 
     BACKUP_OVERDUE {
@@ -29,7 +31,7 @@ reasons! {
         severity: Warning,
         hold: OVERDUE_HOLD,
         page: "operate/backups#schedule-backups",
-        meaning: "No snapshot has been completed for two intervals.",
+        meaning: "No snapshot has been completed for twice the backup interval.",
     }
 
     BACKUPS_PAUSED {
@@ -49,7 +51,7 @@ reasons! {
         hold: ADVICE_HOLD,
         hold_note: "15 min if the cluster had backups before",
         page: "operate/backups#schedule-backups",
-        meaning: "A cluster of servers has no scheduled backups.",
+        meaning: "The cluster has no scheduled backups. This is not reported for a local cluster.",
     }
 
     BACKUP_NOT_ENCRYPTED {
@@ -110,14 +112,16 @@ pub(super) fn check(input: &Input<'_>, machines: &Machines<'_>, report: &mut Rep
         if facts.replicas.iter().any(|it| takes_backups(it) == Some(true)) {
             return Some(finding);
         }
-        // No replica that answers takes backups, so the replica that does must be down.
+        // None of the reachable replicas is configured to take backups. If a replica is down, blame
+        // that replica, because it must be the one that takes them.
         let down = facts.replicas.iter().find(|it| it.answer.is_err());
         let caused_by = down.map(|replica| machines.cause_of(replica));
         Some(Finding { caused_by, ..finding })
     };
     report.findings.extend(failed(backups, age).or_else(|| paused(backups)).or_else(overdue));
-    // This finding is about the setting instead of the cluster. With the same id as a failed
-    // backup, it would keep that finding from being resolved.
+    // Report this finding on the setting, and not on the cluster. A finding's id is derived from
+    // its object. If this finding had the same id as a failed backup, the failure would never be
+    // reported as resolved.
     if backups.last.as_ref().is_some_and(|last| !last.is_encrypted) {
         let cause = "The last backup is not encrypted, and contains the cluster's private keys \
                      and all Secrets.";
@@ -141,8 +145,8 @@ fn takes_backups(replica: &Replica) -> Option<bool> {
     (settings.state == ReplicaState::Reported).then_some(has_destination)
 }
 
-/// Whether no replica is configured to take backups. The stored record cannot tell, because it
-/// remains after backups are turned off.
+/// Whether no replica is configured to take backups. This looks at the replicas' settings, because
+/// the stored record of past backups remains after backups are turned off.
 pub(super) fn is_off(facts: &Facts) -> bool {
     let was_ever_on = facts.backups.interval_s > 0;
     facts.backups.problem.is_none()
@@ -172,7 +176,9 @@ fn failed(backups: &Backups, age: impl Fn(u64) -> String) -> Option<Finding> {
             let failed = claims.iter().find(|it| fails_at_destination(it, backups))?;
             let claim = &failed.claim;
             let error = failed.error.as_ref()?;
-            format!("The destination of backups has failed for the claim {claim}: {error}")
+            format!(
+                "The backup of the claim {claim} failed because of the backup destination: {error}"
+            )
         }
         _ => return None,
     };

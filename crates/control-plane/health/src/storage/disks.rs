@@ -1,4 +1,5 @@
-//! The check of the disks of replicas and nodes. Each machine has at most one finding.
+//! The health check of the free disk space on control-plane replicas and nodes. At most one problem
+//! (a `Finding`) is reported for each machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,6 +14,7 @@ use super::quote;
 use crate::facts::machines::{Machines, Storage, counted, not_checked, summarize_unchecked};
 use crate::facts::{Facts, Growth};
 
+// `hold` is how long a problem must last before a notification is sent.
 reasons! {
     list: REASONS;
 
@@ -23,19 +25,21 @@ reasons! {
         severity_note: "error below 256 MiB on a replica, or below a node's eviction threshold",
         hold: Duration::from_mins(1),
         page: "operate/out-of-space#a-disk-fills-up",
-        meaning: "A replica has less than 2 GiB free, or a node is within a quarter of its \
-                  eviction threshold, or within 256 MiB of it. Or the disk will reach the level of \
-                  an error soon: within an hour at the steady rate of the last 5 minutes, or \
-                  within a day at the steady rate of the last 150 minutes.",
+        meaning: "A disk is nearly full, or is filling up quickly. A replica's disk is nearly full \
+                  below 2 GiB of free space. A node's disk is nearly full below the eviction \
+                  threshold plus 25% (at least plus 256 MiB). A disk is filling up quickly if it \
+                  would reach the error level within an hour at the steady rate of the last 5 \
+                  minutes, or within a day at the steady rate of the last 150 minutes.",
     }
 }
 
-/// A replica that refuses writes for lack of space accepts them again above this level.
+/// Less free space than this is an error on a replica. A replica that has run out of space only
+/// accepts writes again once this much is free.
 const REPLICA_ERROR_BYTES: u64 = 256 << 20;
 const REPLICA_WARNING_BYTES: u64 = 2 << 30;
-/// A node gets a warning when its free space is within a quarter of its eviction threshold, or
-/// within this many bytes. With the default threshold, unused images are removed before that
-/// happens.
+/// A node gets a warning when its free space comes close to its eviction threshold. The margin is a
+/// quarter of the threshold, but at least this many bytes. With the default threshold, the node
+/// removes unused images before the warning is reached.
 const MIN_NODE_HEADROOM_BYTES: u64 = 256 << 20;
 
 /// The severity and the description of a lack of space.
@@ -92,7 +96,8 @@ pub(super) fn check(facts: &Facts, machines: &Machines<'_>, report: &mut Report)
         }
     }
     // A node keeps the condition `DiskPressure` for five minutes after space has been freed. Keep
-    // the finding about the disk for as long, because it is the cause of the node's finding.
+    // reporting the disk during that time, because the node's `DiskPressure` finding names the
+    // disk's finding as its cause.
     let is_pressure = |it: &&mut Finding| it.check == Check::NODES && it.reason.is(DISK_PRESSURE);
     for pressure in report.findings.iter_mut().filter(is_pressure) {
         let node = &pressure.object;
@@ -103,8 +108,12 @@ pub(super) fn check(facts: &Facts, machines: &Machines<'_>, report: &mut Report)
     let least = free.into_iter().min();
     let least = least.map(|(bytes, name)| format!("{} free on {name}", size(bytes)));
     let n_kubelets = machines.nodes.len() - agents.count();
-    let kubelets = (n_kubelets > 0)
-        .then(|| format!("only DiskPressure is known of {}", counted(n_kubelets, "stock kubelet")));
+    let kubelets = (n_kubelets > 0).then(|| {
+        format!(
+            "for {}, only the DiskPressure condition is checked",
+            counted(n_kubelets, "stock kubelet")
+        )
+    });
     let summary = least.into_iter().chain(kubelets).collect::<Vec<_>>().join("; ");
     report.add_check(Check::DISK, summary).extend(summarize_unchecked(&unchecked));
     for machine in down.into_iter().filter(|it| !shortages.contains_key(it)) {
@@ -140,7 +149,10 @@ fn node_shortage(name: &str, disk: &DiskSpace, growth: Growth) -> Option<Shortag
     let (severity, state, limit) = inodes.into_iter().chain(space).max_by_key(|it| it.0)?;
     Some((
         severity,
-        format!("The disk of {path} on {name} {state}. Pods are evicted below {limit}."),
+        format!(
+            "The disk of {path} on {name} {state}. Pods are evicted if the free amount falls below \
+             {limit}."
+        ),
     ))
 }
 

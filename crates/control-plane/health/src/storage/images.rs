@@ -1,4 +1,5 @@
-//! The check of the images that the cluster keeps.
+//! The health check of the container images that have been uploaded to the cluster. Each image
+//! should be on two machines, and in the backups.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,18 +11,19 @@ use super::backups::is_off;
 use crate::facts::machines::{Machines, counted};
 use crate::facts::{Facts, UnavailableImage};
 
+// `hold` is how long a problem must last before a notification is sent.
 reasons! {
     list: REASONS;
 
-    /// The hold covers a reboot of the only node that has the image.
+    /// The hold is long enough for the only node that has the image to reboot.
     IMAGE_LOST {
         name: "ImageLost",
         checks: [IMAGES],
         severity: Error,
         hold: Duration::from_mins(5),
         page: "reference/images#the-clusters-images",
-        meaning: "A workload or one of its revisions names an image that is neither on a node that \
-                  is up nor in the backups.",
+        meaning: "A workload or one of its revisions needs an image, but no running node has the \
+                  image, and there is no backup of it.",
     }
 
     IMAGE_NOT_RESTORED {
@@ -30,7 +32,8 @@ reasons! {
         severity: Warning,
         hold: TRANSFER_HOLD,
         page: "reference/backups#backups-of-images",
-        meaning: "A workload or one of its revisions names an image that is only in the backups.",
+        meaning: "A workload or one of its revisions needs an image that exists only in the \
+                  backups.",
     }
 
     IMAGE_ON_ONE_MACHINE {
@@ -52,7 +55,7 @@ reasons! {
     }
 }
 
-/// A hold time that is longer than it takes to copy, restore or back up large images.
+/// A delay of notifications that is long enough to copy, restore or back up large images.
 const TRANSFER_HOLD: Duration = Duration::from_secs(1800);
 
 pub(super) fn check(facts: &Facts, machines: &Machines<'_>, report: &mut Report) {
@@ -75,7 +78,8 @@ pub(super) fn check(facts: &Facts, machines: &Machines<'_>, report: &mut Report)
         findings.entry(namespace).or_insert_with(|| single_copy(&group));
     }
     report.findings.extend(findings.into_values());
-    // The check of backups reports a destination that is off, paused or broken.
+    // Do not report failed image backups if backups as a whole are off, paused or failing. The
+    // check `backups` reports those cases.
     let has_other_cause =
         is_off(facts) || facts.backups.problem.is_some() || facts.backups.failure.is_some();
     if let Some((image, error)) = images.backup_failures.first()
@@ -120,7 +124,7 @@ fn unavailable(group: &[&UnavailableImage], facts: &Facts, machines: &Machines<'
     let object = namespace_of(image);
     let subject = subject(image, group.len());
     let finding = if *is_backed_up {
-        let cause = format!("Only the backups have {subject}.");
+        let cause = format!("No running node has {subject}, but a backup exists.");
         let remedy = match &facts.backups.resume_command {
             Some(command) => format!("Give the cluster access to its backups with `{command}`."),
             None => "The cluster restores the image by itself if a node is ready and the backups \
@@ -129,7 +133,7 @@ fn unavailable(group: &[&UnavailableImage], facts: &Facts, machines: &Machines<'
         };
         Finding::new(IMAGE_NOT_RESTORED, object, cause, remedy)
     } else {
-        let cause = format!("Neither the backups nor a node that is up has {subject}.");
+        let cause = format!("No running node has {subject}, and no backup exists.");
         let remedy = "Bring back a node that has the image, or upload the image again with \
                       `kontiki compose up --build`. If only an old revision names the image, \
                       delete that revision.";

@@ -1,4 +1,6 @@
-//! The check of a volume's standby copy, and of the automatic promotion that its claim asks for.
+//! The health check of standby copies. A standby is a copy of a local volume that is kept up to
+//! date on a second node. If the volume's node fails, the standby can be promoted, which means that
+//! it replaces the volume. A claim can ask for this to happen automatically.
 
 use std::time::Duration;
 
@@ -13,6 +15,7 @@ use super::{bound_claim, claim_ref, quote};
 use crate::Input;
 use crate::facts::machines::{Machines, Storage};
 
+// `hold` is how long a problem must last before a notification is sent.
 reasons! {
     list: REASONS;
 
@@ -42,7 +45,8 @@ reasons! {
         severity: Warning,
         hold: HOLD,
         page: "reference/standby-volumes#automatic-promotion",
-        meaning: "A claim asks for automatic promotion, but the promotion would not happen.",
+        meaning: "A claim asks for automatic promotion, but its standby could not be promoted if \
+                  the volume's node failed now.",
     }
 
     STANDBY_MISCONFIGURED {
@@ -51,15 +55,16 @@ reasons! {
         severity: Warning,
         hold: Duration::from_mins(1),
         page: "reference/standby-volumes#claims",
-        meaning: "The annotations of a claim for its standby are invalid, or its volume is a plain \
-                  directory.",
+        meaning: "A claim has invalid standby annotations, or has standby annotations although its \
+                  volume is a plain directory.",
     }
 }
 
-/// The hold time covers a reboot of the standby's machine, the replacement of a standby, and the
-/// first copy of a volume.
+/// How long a problem must last before a notification is sent. This is long enough for the
+/// standby's machine to reboot, for a standby to be replaced, or for a volume to be copied for the
+/// first time.
 const HOLD: Duration = Duration::from_secs(600);
-/// How long an automatic promotion is reported.
+/// For how long after an automatic promotion the check keeps reporting it.
 const PROMOTION_NOTICE_MS: u64 = 600_000;
 
 /// Checks one volume. `standby` is the directory of the volume's standby copy, if it has one.
@@ -111,10 +116,10 @@ pub(super) fn check(
         (Some(age_s), _) => Some(format!("is {} old", human_since(0, age_s.saturating_mul(1000)))),
         (None, Some(Storage::Listed(_))) => Some("is not complete yet".to_owned()),
         (None, Some(Storage::Down)) => Some("is on a node that is down".to_owned()),
-        // The check's summary names the nodes that could not be asked.
+        // Report nothing here. The caller lists the nodes that could not be asked.
         (None, Some(Storage::Unchecked(_))) => None,
-        // A single node cannot have a standby. The storage class is then only used for its size
-        // limit and its snapshots.
+        // A cluster with a single node cannot have a standby. The storage class is then only used
+        // for its size limit and its snapshots.
         (None, None) => (machines.nodes.len() > 1).then(|| "is missing".to_owned()),
     };
     if let Some(state) = state {
@@ -128,8 +133,11 @@ pub(super) fn check(
         return Some(Finding { caused_by, ..warning(STANDBY_BEHIND, cause, remedy) });
     }
     let problem = record.promotion_problem.as_ref()?;
-    let cause = format!("The standby of {claim} would not be promoted automatically: {problem}.");
-    let remedy = "Until that is corrected, `kontiki retire` promotes the standby after a failure. \
-                  See `kontiki help reference/standby-volumes`.";
+    let cause = format!(
+        "If the volume's node failed now, the standby of {claim} would not be promoted \
+         automatically: {problem}."
+    );
+    let remedy = "If the node fails before this is corrected, promote the standby with `kontiki \
+                  retire`. See `kontiki help reference/standby-volumes`.";
     Some(warning(PROMOTION_UNAVAILABLE, cause, remedy))
 }

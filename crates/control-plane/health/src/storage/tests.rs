@@ -169,7 +169,7 @@ fn only_a_cluster_of_servers_is_expected_to_have_backups() {
     let mut cluster = Cluster::new();
     cluster.facts.backups.volumes = VolumeBackups::Off(vec!["shop/db".into()]);
     assert_eq!(cluster.reasons(), ["NoVolumeBackups"]);
-    // The record of the earlier schedule remains.
+    // Turn backups off on all replicas. The facts still contain the last backup and its interval.
     (1..=3).for_each(|id| cluster.replica(id).settings.as_mut().unwrap().cluster.clear());
     assert_eq!(cluster.reasons(), ["NoBackups"]);
     cluster.facts.is_local = true;

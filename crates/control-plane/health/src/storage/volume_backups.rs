@@ -11,6 +11,7 @@ use crate::Input;
 use crate::facts::machines::{ADVICE_HOLD, LONG_HOLD, Machines, counted};
 use crate::facts::{ClaimBackups, VolumeBackups};
 
+// `hold` is how long a problem must last before a notification is sent.
 reasons! {
     list: REASONS;
 
@@ -40,7 +41,8 @@ reasons! {
         hold: NODE_FAILURE_HOLD,
         hold_note: "1 h while a backup runs",
         page: "operate/volume-backups#check-the-backups",
-        meaning: "A claim has had no backup for two intervals and 10 minutes.",
+        meaning: "The last backup of a claim is older than twice the backup interval plus 10 \
+                  minutes.",
     }
 
     NO_VOLUME_BACKUPS {
@@ -49,14 +51,16 @@ reasons! {
         severity: Warning,
         hold: ADVICE_HOLD,
         page: "operate/volume-backups",
-        meaning: "A cluster of servers has local volumes, and `backup.volumes` is off.",
+        meaning: "The cluster has local volumes, but `backup.volumes` is off. This is not reported \
+                  for a local cluster.",
     }
 }
 
-/// The hold time for a backup that has lost the connection to its node. Within this time, either
-/// the node is marked as down, or the restarted agent gets another attempt.
+/// How long the notification is delayed if a backup has lost the connection to its node. Within
+/// this time, either the node is marked as down, or its agent restarts and the backup is tried
+/// again.
 const NODE_FAILURE_HOLD: Duration = Duration::from_secs(150);
-/// How many of the claims without backups are named.
+/// The maximum number of claims that the message about missing backups lists.
 const MAX_NAMED: usize = 3;
 
 pub(super) fn check(input: &Input<'_>, machines: &Machines<'_>, report: &mut Report) {
@@ -124,8 +128,9 @@ fn check_claim(backups: &ClaimBackups) -> Option<Finding> {
     }
 }
 
-/// Marks a finding as the effect of a dead node or a broken destination. If the node may be at
-/// fault but is not marked as down yet, this extends the hold time instead.
+/// Sets `caused_by` if a dead node or a broken backup destination explains the problem, so that no
+/// separate notification is sent. If the node may be at fault but is not marked as down yet, this
+/// delays the notification instead.
 fn attribute(
     finding: Finding,
     claim: &ClaimBackups,
@@ -144,7 +149,8 @@ fn attribute(
     let caused_by = if machines.nodes.contains_key(claim.node.as_str()) {
         machines.is_down(&claim.node).then(|| ObjectRef::node(&claim.node))
     } else {
-        // The finding about the claim's volume says that its Node has been deleted.
+        // The Node has been deleted. The check `volumes` reports that on the claim, so the claim is
+        // named as the cause.
         Some(claim_ref(&claim.claim))
     };
     Finding { caused_by, ..finding.with_hold(hold) }

@@ -1,7 +1,9 @@
-//! The check `volumes`, for local volumes. It finds directories without a volume, volumes that have
-//! lost their directory or their node, and claims that outgrow their size.
+//! The health check `volumes`, for local volumes, each of which is a directory on one node. It
+//! finds orphans (directories that no volume refers to), volumes that have lost their directory or
+//! their node, and claims that outgrow their size.
 //!
-//! A remedy only offers to delete a directory if a newer copy has just been seen in use.
+//! The check only advises deleting a directory if it has just seen that a newer copy of the data is
+//! in use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,6 +22,7 @@ use super::{bound_claim, claim_ref, quote, standbys};
 use crate::Input;
 use crate::facts::machines::{ADVICE_HOLD, Machines, Storage, counted, summarize_unchecked};
 
+// `hold` is how long a problem must last before a notification is sent.
 reasons! {
     list: REASONS;
 
@@ -47,16 +50,18 @@ reasons! {
         severity: Error,
         hold: Duration::from_mins(1),
         page: "operate/recover-volumes#an-outdated-copy",
-        meaning: "A volume refers to a copy that has been superseded.",
+        meaning: "A volume refers to an old copy of its data, which a newer copy has replaced.",
     }
 
-    /// The checks of pods use the same name for another problem: a mount that fails.
+    /// The checks of pods also have a reason named `VolumeUnavailable`, which means that a mount
+    /// fails.
     VOLUME_UNAVAILABLE {
         name: "VolumeUnavailable",
         checks: [VOLUMES],
         severity: Error,
         hold: Duration::from_mins(1),
-        hold_note: "with its cause if the node is down; 5 min if the Node is deleted",
+        hold_note: "sent with the node's finding if the node is down, and after 5 min if the Node \
+                    is deleted",
         page: "operate/retire#claims",
         meaning: "The node of a claim is down or deleted.",
     }
@@ -68,12 +73,13 @@ reasons! {
         severity: Warning,
         hold: ADVICE_HOLD,
         page: "operate/recover-volumes#an-orphaned-directory",
-        meaning: "No volume refers to a directory.",
+        meaning: "A node has a volume directory that no PersistentVolume refers to.",
     }
 }
 
 const NEARLY_FULL_PERCENT: u64 = 90;
-/// The hold time for a volume whose Node is deleted. The node may register again.
+/// How long the notification is delayed if a volume's Node has been deleted. The delay gives the
+/// node time to register again.
 const DELETED_NODE_HOLD: Duration = Duration::from_secs(300);
 
 /// The cached form of a PersistentVolume. It holds `None` unless the volume is local.
@@ -123,8 +129,8 @@ pub(super) fn check(input: &Input<'_>, machines: &Machines<'_>, report: &mut Rep
                 findings.extend(check_size(directory, volume));
                 findings.extend(standbys::check(input, machines, volume, standby));
             }
-            // A claim needs this directory, so it is no orphan. The finding `VolumeOutdated` names
-            // it.
+            // This directory is not an orphan. It is the current copy of a claim whose volume still
+            // refers to an outdated copy, which is reported as `VolumeOutdated`.
             None if awaited.contains(&directory.location()) => {}
             None => findings.push(orphan(directory, &directories)),
         }
@@ -134,11 +140,12 @@ pub(super) fn check(input: &Input<'_>, machines: &Machines<'_>, report: &mut Rep
         let summary = counted(n_standbys, "standby");
         report.add_check(Check::STANDBYS, summary).extend(summarize_unchecked(&unchecked));
     }
-    // While a claim's volume is replaced, two volumes can name the claim.
+    // Remove duplicate findings. While a claim's volume is being replaced, two volumes can refer to
+    // the same claim.
     let mut ids = BTreeSet::new();
     for mut finding in findings.into_iter().filter(|it| ids.insert(it.id())) {
-        // In a large cluster, nodes are asked in turn. Extend the hold time, so that the node is
-        // asked once more before the finding is sent.
+        // In a large cluster, each run of the checks asks only some of the nodes. Delay the
+        // notification until this node has been asked once more.
         finding.hold_seconds += input.facts.node_cycle_ms / 1000;
         report.findings.push(finding);
     }
@@ -188,8 +195,8 @@ fn check_volume(
             );
             Some(error(VOLUME_OUTDATED, cause, remedy).with_command(command))
         }
-        // Only trust a listing that is newer than the volume. Otherwise the directory may have been
-        // created since.
+        // Only trust a node's list of directories if the list is newer than the volume. Otherwise
+        // the directory may have been created after the list was made.
         (Status::Missing, _, Storage::Listed(storage)) if revision <= storage.revision => {
             let cause = format!(
                 "The directory of the volume {name} is missing on {node} (claim: {claim})."
@@ -230,14 +237,16 @@ fn check_size(directory: &Directory, volume: &LocalVolume) -> Option<Finding> {
     }
     let node = &directory.node;
     let consequence = match volume.record {
-        Some(_) => "That includes its snapshots. Writes fail when the volume is full.",
+        Some(_) => {
+            "The usage includes the volume's snapshots. Writes fail when the volume is full."
+        }
         None => {
             "If a claim exceeds its size, its pods are stopped when the node runs low on disk \
              space."
         }
     };
     let cause = format!(
-        "The claim {claim} of {} holds {} on {node}. {consequence}",
+        "The claim {claim} has a size of {}, and uses {} on {node}. {consequence}",
         size(limit),
         size(used)
     );

@@ -18,7 +18,8 @@ use super::round::Round;
 use super::summary::{Summary, decode};
 use super::trouble::Trouble;
 
-/// The most autoscalers of a namespace that are searched for one with the same target.
+/// The maximum number of autoscalers that are read when looking for a second autoscaler with the
+/// same target.
 const MAX_RIVALS: usize = 200;
 
 /// Returns the condition that says why an autoscaler does not work. A target that is scaled to zero
@@ -29,7 +30,8 @@ pub(super) fn failure(summary: &Summary) -> Option<&DeploymentCondition> {
     summary.condition("AbleToScale", "False").or(inactive)
 }
 
-/// `earlier` has the findings so far. It may include a finding about the autoscaler's target.
+/// Returns the autoscaler's problem, if it has one. `earlier` has the problems that were already
+/// found, which may include a problem of the autoscaler's target.
 pub(super) fn examine(
     round: &Round<'_>,
     object: &Object,
@@ -51,7 +53,7 @@ pub(super) fn examine(
     let all = snapshot.list(HORIZONTAL_POD_AUTOSCALERS, Some(namespace), None).take(MAX_RIVALS);
     let all: Vec<Arc<HorizontalPodAutoscaler>> =
         all.map(|it| decode(&it)).collect::<Result<_>>()?;
-    // The replicas serve the metrics of CPU and memory themselves.
+    // `metrics.k8s.io` needs no APIService, because the control plane serves that group itself.
     let is_served = |group: &str| {
         let mut services = snapshot.list(API_SERVICES, None, None);
         group == "metrics.k8s.io" || services.any(|it| it.key.name.ends_with(group))
@@ -65,7 +67,8 @@ pub(super) fn examine(
     let Some(mut trouble) = cause.and_then(|it| Trouble::new(it.since(since))) else {
         return Ok(None);
     };
-    // If the target has a finding, that is the cause: pods that do not run have no metrics.
+    // If the target has a problem too, name the target as the cause, because pods that do not run
+    // have no metrics.
     let target = target.as_deref().map(reference);
     trouble.caused_by = target.filter(|target| earlier.iter().any(|it| it.object == *target));
     let lead = format!("HorizontalPodAutoscaler {namespace}/{} cannot work.", object.key.name);

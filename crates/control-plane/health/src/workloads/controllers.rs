@@ -1,4 +1,5 @@
-//! Examines a Deployment, a StatefulSet, a DaemonSet, a ReplicaSet or a ReplicationController.
+//! Finds the most important problem of a Deployment, a StatefulSet, a DaemonSet, a ReplicaSet or a
+//! ReplicationController, for the health report.
 
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use super::round::Round;
 use super::summary::{PodSummary, Summary};
 use super::trouble::Trouble;
 
+// `hold` is how long a problem must last before a notification is sent.
 reasons! {
     list: REASONS;
 
@@ -85,15 +87,15 @@ fn replica_failure(workload: &Object, summary: &Summary) -> Option<Trouble> {
     let condition = summary.condition("ReplicaFailure", "True")?;
     let message = condition.message.or_empty();
     let cause = pods_not_created(&workload.key.namespace, summary.service_account(), message);
-    // A quota may refuse the surge pods of a rollout that still makes progress. Count from the last
-    // progress, so that such a rollout is not sent.
+    // A quota may refuse the surge pods of a rollout that still makes progress. Measure the age of
+    // the problem from the last progress, so that such a rollout causes no notification.
     let progress = summary.condition("Progressing", "True");
     let progressed = progress.and_then(|it| it.last_update_time.as_ref());
     Trouble::new(cause.since(condition.last_transition_time.as_ref().max(progressed)))
 }
 
 /// Reports that the API refuses new pods, for the kinds that record this only in an Event. The
-/// Event counts until another pod has been created.
+/// Event is ignored if a pod has been created since.
 pub(super) fn creation_failure(
     round: &Round<'_>,
     owner: &Object,

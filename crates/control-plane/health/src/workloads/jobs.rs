@@ -1,4 +1,4 @@
-//! Examines a Job, or a CronJob with its Jobs.
+//! Finds the most important problem of a Job, or of a CronJob and its Jobs, for the health report.
 
 use std::sync::Arc;
 
@@ -20,10 +20,11 @@ use super::round::Round;
 use super::summary::{NextRun, Summary, decode};
 use super::trouble::{SLOW_HOLD_MS, Trouble};
 
-/// Only this many of the newest Jobs of a CronJob are read.
+/// The maximum number of Jobs that are read for one CronJob. The newest Jobs are chosen.
 const MAX_JOBS: usize = 20;
-/// A run that waits for the previous Job is sent when the next run is due, but after this time at
-/// the latest.
+/// A scheduled run can be blocked because the previous Job is still running. The notification about
+/// that waits until the following run is due. This constant limits the wait for CronJobs that run
+/// rarely.
 const MAX_BLOCKED_MS: u64 = 3_600_000;
 
 pub(super) fn examine_job(round: &Round<'_>, object: &Object) -> Result<Option<Finding>> {
@@ -59,8 +60,8 @@ pub(super) fn examine_cron_job(round: &Round<'_>, object: &Object) -> Result<Opt
     for (object, job) in objects.iter().zip(&jobs) {
         troubles.extend(pod_troubles(round, object, job)?);
     }
-    // Mark finished Jobs as healthy. Otherwise the CronJob would be examined in every round for as
-    // long as its history has a failed Job.
+    // Mark finished Jobs as healthy, so that later runs of the checks skip them. Otherwise an old
+    // failed Job in the history would cause the CronJob to be examined again every time.
     if failed.is_none() {
         let finished = objects.iter().zip(&jobs).filter(|(_, job)| is_finished(job));
         finished.map(|(object, _)| object).chain(&old).for_each(|it| it.mark_healthy());
@@ -77,8 +78,8 @@ pub(super) fn examine_cron_job(round: &Round<'_>, object: &Object) -> Result<Opt
             with_failed_pod(round, job, cause)?
         }
         _ => {
-            // If the pod of a Job cannot start, report that instead of the runs that this Job
-            // blocks.
+            // A Job whose pod cannot start also makes the CronJob miss its later runs. Report the
+            // pod, because it is the root cause.
             let stuck = Trouble::worst(troubles);
             if stuck.as_ref().is_some_and(|it| it.caused_by.is_some() || it.hold_ms < SLOW_HOLD_MS)
             {
@@ -98,8 +99,8 @@ fn finding(round: &Round<'_>, object: &Object, kind: &str, trouble: Trouble) -> 
     trouble.into_finding(Check::JOBS, object, &lead, round).with_severity(severity)
 }
 
-/// Adds the cause that a Job's last failed pod shows to the failure of the Job, if that pod still
-/// exists.
+/// Describes a failed Job. If the Job's last failed pod still exists, the reason for the pod's
+/// failure is added to `cause`.
 fn with_failed_pod(round: &Round<'_>, job: &Object, mut cause: Cause) -> Result<Option<Trouble>> {
     let pods = Pods::new(round, pods_of(round.snapshot, job));
     let found = pods.failed.last().map(|pod| pods.trouble(round, pod)).transpose()?.flatten();
@@ -120,11 +121,13 @@ fn pod_troubles(round: &Round<'_>, object: &Object, job: &Job) -> Result<Vec<Tro
         let is_expected = if trouble.reason == STARTING {
             pods.has_running_suspects()
         } else if trouble.reason == UNSCHEDULABLE {
-            // Pods wait for their turn in a cluster that is too small to run them all at once.
+            // In a small cluster, it is normal that some pods of a Job stay unscheduled while
+            // others run.
             trouble.hold_ms = SLOW_HOLD_MS;
             !pods.healthy.is_empty()
         } else {
-            // The Job's own limits decide when retries and slow runs have become a failure.
+            // Failing or slow containers are normal in a Job. Its `backoffLimit` and
+            // `activeDeadlineSeconds` decide when the Job has failed.
             [CRASH_LOOP, OUT_OF_MEMORY, CONTAINER_FAILED, NOT_READY].contains(&trouble.reason)
         };
         if is_expected {

@@ -36,8 +36,8 @@ struct Owners {
     owner_references: Vec<OwnerReference>,
 }
 
-/// The object on which a pod's trouble is reported: its topmost controller of a built-in kind, or
-/// else the pod itself.
+/// Returns the object under which a pod's problems are reported. This is the pod's topmost
+/// controller of a built-in kind, or the pod itself if it has no such controller.
 pub(crate) fn owner_of(snapshot: &Snapshot, pod: &Object) -> ObjectRef {
     reference(top_controller(snapshot, pod).as_deref().unwrap_or(pod))
 }
@@ -74,7 +74,7 @@ pub(super) fn reference(object: &Object) -> ObjectRef {
     ObjectRef::new(key.resource.as_str(), kind, &key.namespace, &key.name)
 }
 
-/// The objects of a resource that `owner` owns.
+/// Returns the objects of the type `resource` that belong to `owner`.
 pub(super) fn owned(
     snapshot: &Snapshot,
     owner: &Object,

@@ -1,5 +1,6 @@
-//! Examines the pods of one owner, or a single pod without an owner. If a failing node explains the
-//! trouble of a pod, the node is named as the cause.
+//! Examines the pods of one owner, or a single pod without an owner, for the health report. A pod
+//! that may have a problem is called a suspect, and a problem that was found is a `Trouble`. If a
+//! failing node explains the problem, the node is named as the cause.
 
 use std::sync::Arc;
 
@@ -30,8 +31,9 @@ use super::scan::{PodState, phase, pod_state};
 use super::summary::{PodSummary, decode};
 use super::trouble::{SLOW_HOLD_MS, Trouble};
 
-/// Only this many of an owner's oldest suspect pods are examined, and as many of its newest. The
-/// oldest pods have failed for the longest time, and the newest have the current template.
+/// Only a sample of an owner's suspect pods is examined: this many of the oldest, and this many of
+/// the newest. The oldest pods have been failing for the longest time, and the newest pods have the
+/// current template.
 const SAMPLE_PODS: usize = 2;
 /// A pod that is younger than this may simply be starting.
 const START_MS: u64 = 60_000;
@@ -62,11 +64,12 @@ pub(super) fn examine_bare(round: &Round<'_>, pod: &Arc<Object>) -> Result<Optio
 }
 
 impl Pods {
-    /// `all` has the oldest pod first.
+    /// Groups pods by their state. `all` must be sorted with the oldest pod first.
     pub fn new(round: &Round<'_>, all: Vec<Arc<Object>>) -> Self {
         let mut pods = Self { newest: all.last().cloned(), ..Self::default() };
         for pod in all {
-            // An owner may have thousands of pending pods, so these are not decoded.
+            // An owner may have thousands of pending pods, so treat them as suspects without
+            // decoding them.
             if phase(&pod) == PodPhase::Pending && !pod.header.deleting {
                 pods.suspects.push(pod);
                 continue;
@@ -96,13 +99,14 @@ impl Pods {
         self.suspects.iter().any(|pod| phase(pod) == PodPhase::Running)
     }
 
-    /// The troubles of a sample of the suspect pods.
+    /// Examines a sample of the suspect pods, and returns their problems.
     pub fn troubles(&self, round: &Round<'_>) -> Result<Vec<Trouble>> {
         let (on_down_nodes, mut sample): (Vec<&Arc<Object>>, Vec<_>) =
             self.suspects.iter().partition(|pod| round.is_down(node_of(pod)));
         if sample.len() > 2 * SAMPLE_PODS {
             let skipped = Vec::from_iter(sample.drain(SAMPLE_PODS..sample.len() - SAMPLE_PODS));
-            // A crash loop must not be lost among pods that are only starting.
+            // If one of the skipped pods is in a crash loop, add it to the sample. The other pods
+            // in the sample may only be starting.
             sample.extend(skipped.into_iter().find(|pod| {
                 phase(pod) == PodPhase::Running && PodSummary::of(pod).is_ok_and(|it| it.has_looped)
             }));
@@ -134,19 +138,23 @@ impl Pods {
         let returned_ms = unix_ms(ready.and_then(|it| it.last_transition_time.as_ref()));
         let reason = trouble.reason;
         if [CRASH_LOOP, OUT_OF_MEMORY].contains(&reason) {
-            // The status only has the time of the last exit, but the loop began with the first.
+            // Mark the start of the problem as unknown. The status only has the time of the last
+            // exit, but the crash loop began with the first exit.
             trouble.cause.since_ms = 0;
         } else if reason == CONTAINER_FAILED && has_restarted_twice(&pod) {
-            // The runs may be too long to count as a crash loop. Each exit would then restart the
-            // hold time, so count from the time when the pod stopped being ready.
+            // The container may run for too long between its failures to count as a crash loop.
+            // Each exit would then look like a new problem, and postpone the notification. So
+            // measure from the time when the pod stopped being ready.
             let unready = pod_condition(&pod, "Ready").filter(|it| it.status == "False");
             let unready_ms = unix_ms(unready.and_then(|it| it.last_transition_time.as_ref()));
-            // An outage of the node is not the container's fault.
+            // Do not count the time before the node became ready again, because a node outage is
+            // not the container's fault.
             let own_ms = unready_ms.map(|it| it.max(returned_ms.unwrap_or(0)));
             let overdue_ms = own_ms.filter(|it| it + SLOW_HOLD_MS <= now_ms);
             trouble.cause.since_ms = overdue_ms.unwrap_or(trouble.cause.since_ms);
         } else if reason == NODE_MISSING {
-            // The pods of a Node that was deleted are removed within a minute.
+            // The pods of a deleted Node are normally removed within a minute. The problem only
+            // begins if a pod is still there after its deletion.
             let deletion_ms = unix_ms(pod.metadata.deletion_timestamp.as_ref());
             trouble.cause.since_ms = deletion_ms.unwrap_or(now_ms);
         } else if reason == NOT_READY && self.is_slow_start(object, &pod, &trouble.cause) {
@@ -159,8 +167,8 @@ impl Pods {
         } else if effects_of_nodes.contains(&reason) {
             trouble.caused_by = round.failing_node(node_of(object));
         }
-        // A StatefulSet cannot replace a pod before the old pod is gone. If no other pod serves,
-        // that is an outage.
+        // A StatefulSet cannot replace a pod before the old pod is gone. If no other pod is ready,
+        // that is an outage, so notify sooner.
         if reason == STUCK_TERMINATING && self.is_only_replica(object) {
             trouble.hold_ms = AMBIGUOUS_HOLD.as_secs() * 1000;
         }
@@ -208,10 +216,12 @@ impl Pods {
         if !cause.is(UNSCHEDULABLE) {
             return None;
         }
-        // The pod may replace a pod that a failing node has lost or evicted.
+        // This pod may be the replacement for a pod on a failing node. In that case, blame that
+        // node.
         let mut lost = self.suspects.iter().chain(&self.failed);
         let replaced = lost.find_map(|it| round.failing_node(node_of(it)));
-        // A drain is planned work, as long as the workload still serves.
+        // If the pod is blocked by a cordoned node while other pods are still ready, this is a
+        // planned drain. Blame the cordoned node instead of the workload.
         let verdict = pod_condition(pod, "PodScheduled").map_or("", |it| it.message.or_empty());
         let is_drained = self.n_serving > 0 && verdict.contains(CORDONED);
         let cordon = if is_drained { round.cordon.as_ref() } else { None };
@@ -224,7 +234,8 @@ fn node_of(pod: &Object) -> &str {
     pod.header.field("spec.nodeName").unwrap_or_default()
 }
 
-/// The causes of the claims that a pod waits for, and the nodes of their volumes.
+/// Looks at the PersistentVolumeClaims that a pod waits for. Returns the problems of these claims,
+/// and the nodes that were selected for their volumes.
 fn claim_causes(
     round: &Round<'_>,
     object: &Object,

@@ -1,5 +1,5 @@
-//! The data that all examinations of workloads share in one round of checks: the snapshot, the
-//! states of the nodes, and the Events.
+//! The data that the health checks of all workloads share during one run (a "round"): the snapshot
+//! of the store, the states of the nodes, and the Events.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use kontiki_findings::node::{self, CORDONED, NODE_NOT_READY, POD_NETWORK_BROKEN}
 use kontiki_findings::{Cause, ObjectRef};
 use kontiki_state::{Object, Snapshot};
 
-/// The most events that are read for one object.
+/// The maximum number of Events that are read for one object.
 const MAX_EVENTS: usize = 100;
 
 pub(super) struct Round<'a> {
@@ -48,13 +48,14 @@ impl<'a> Round<'a> {
         self.failing_nodes.get(node).is_some_and(|it| it.is(NODE_NOT_READY))
     }
 
-    /// Returns a reference to the node if a fault keeps it from starting pods. Such a node has a
-    /// finding.
+    /// Returns a reference to the node if a fault keeps it from starting pods. The check `nodes`
+    /// reports such a node, so the caller can name it as a cause.
     pub fn failing_node(&self, node: &str) -> Option<ObjectRef> {
         self.failing_nodes.contains_key(node).then(|| ObjectRef::node(node))
     }
 
-    /// The object whose finding explains why no node at all can start pods.
+    /// If no node can start pods, returns the object to blame: the first failing node, or the
+    /// cluster if it has no nodes.
     pub fn total_outage(&self) -> Option<ObjectRef> {
         (self.failing_nodes.len() == self.snapshot.count(NODES)).then(|| {
             let first = self.failing_nodes.keys().next();

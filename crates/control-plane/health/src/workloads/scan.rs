@@ -1,7 +1,9 @@
-//! Visits all workloads, Jobs and pods, and picks those that may be in trouble.
+//! Visits all workloads, Jobs and pods, and picks the suspects: the objects that may have a problem
+//! and need a closer look.
 //!
-//! The cost of this step grows with the size of the cluster. To keep it low, the scan marks each
-//! revision of an object that can never be in trouble. Later rounds only read that mark.
+//! The cost of the scan grows with the size of the cluster. To keep it low, the scan marks an
+//! object as healthy if no problem can arise until the object changes. Later scans skip the marked
+//! objects.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -21,7 +23,7 @@ const WORKLOADS: [&ResourceId; 5] =
     [DEPLOYMENTS, STATEFUL_SETS, DAEMON_SETS, REPLICA_SETS, REPLICATION_CONTROLLERS];
 /// A pod that is younger than this is not examined, unless one of its containers has failed.
 const NEW_POD_MS: u64 = 10_000;
-/// How long a pod may outlast its grace period.
+/// How long a terminating pod may remain after its grace period before it becomes a suspect.
 const TERMINATION_MARGIN_MS: u64 = 60_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,7 +48,8 @@ pub(super) fn suspects(snapshot: &Snapshot, now_ms: u64) -> Vec<Arc<Object>> {
         snapshot.list(resource, None, None).filter(|it| !it.is_marked_healthy())
     };
 
-    // One suspect is enough to have all pods of its controller examined.
+    // Once a controller has one suspect pod, its other pods can be skipped here. Examining the
+    // controller covers all of its pods.
     let mut suspect_owners = HashSet::<Arc<str>>::new();
     for pod in unmarked(PODS) {
         let owner = match &pod.header.owners[..] {

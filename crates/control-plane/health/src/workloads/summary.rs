@@ -1,5 +1,5 @@
 //! Summaries of objects, with just the fields that tell whether an object needs a closer look. A
-//! summary is decoded once for each revision, and is much smaller than the decoded object.
+//! summary is cached until the object changes, and is much smaller than the fully decoded object.
 
 use std::sync::Arc;
 
@@ -96,8 +96,8 @@ pub(super) struct Status {
     desired_number_scheduled: Option<usize>,
     current_number_scheduled: Option<usize>,
     pub active: Option<usize>,
-    /// `DeploymentCondition` can decode the conditions of all these kinds, because they have no
-    /// other fields.
+    /// `DeploymentCondition` can decode the conditions of all these kinds, because none of their
+    /// conditions has a field that `DeploymentCondition` lacks.
     conditions: Option<Vec<DeploymentCondition>>,
 }
 
@@ -110,7 +110,8 @@ impl Summary {
         self.spec.replicas.or(self.status.desired_number_scheduled).unwrap_or(0)
     }
 
-    /// Whether fewer pods exist than the workload needs. A paused Deployment may have none.
+    /// Whether fewer pods exist than the workload needs. This is always false for a paused
+    /// Deployment, which is allowed to have no pods.
     pub fn lacks_pods(&self) -> bool {
         let n_pods = self.status.replicas.or(self.status.current_number_scheduled).unwrap_or(0);
         n_pods < self.n_desired() && self.spec.paused != Some(true)
@@ -171,7 +172,8 @@ fn summarize<T: Send + Sync + 'static>(
     summary.map_err(|error| format!("failed to decode {}: {error}", object.key))
 }
 
-/// Decodes the whole of an object that is examined. The store limits how many stay decoded.
+/// Decodes a whole object for a closer look. The store caches the result, and limits the size of
+/// that cache.
 pub(super) fn decode<T: DeserializeOwned + Send + Sync + 'static>(
     object: &Object,
 ) -> Result<Arc<T>> {

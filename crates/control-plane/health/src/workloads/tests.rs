@@ -33,7 +33,8 @@ fn only(objects: impl IntoIterator<Item = Value>) -> Finding {
     findings.remove(0)
 }
 
-/// Asserts that nothing is sent, even if the objects have had other findings for a long time.
+/// Asserts that no notification would be sent, even if the health checks had been reporting these
+/// objects for a long time.
 fn assert_silent(objects: impl IntoIterator<Item = Value>) {
     let findings = findings(objects);
     assert!(!findings.iter().any(|it| is_sent(it, OLD_S)), "{findings:?}");
@@ -88,7 +89,7 @@ fn waiting(reason: &str, message: &str) -> Value {
     json!({"state": {"waiting": {"reason": reason, "message": message}}})
 }
 
-/// A run of `run_s` that failed `age_s` ago.
+/// The state of a container that ran for `run_s` seconds and failed `age_s` seconds ago.
 fn exit(reason: &str, run_s: u64, age_s: u64) -> Value {
     json!({"terminated": {"reason": reason, "exitCode": 1, "message": "password=1",
         "startedAt": ago(age_s + run_s), "finishedAt": ago(age_s)}})

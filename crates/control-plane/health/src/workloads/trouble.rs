@@ -1,5 +1,6 @@
-//! Turns the causes of a workload's problems into a finding. It decides which of several causes is
-//! reported, and when the finding is sent.
+//! Turns the problems of a workload into one finding, which is an entry of the health report. This
+//! module decides which of several problems is reported, and when the notification is sent. The
+//! hold time is how long a problem must last before a notification is sent.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -15,34 +16,37 @@ use super::owner_of;
 use super::round::Round;
 use crate::hold::hold_until;
 
-/// A trouble with at least this hold time harms nobody at first, so all other troubles outrank it.
+/// A problem with at least this hold time is considered minor, and is only reported if the workload
+/// has no other problem.
 const MINOR_HOLD_MS: u64 = 5 * 60_000;
 /// The hold time for a pod that is slow but has not failed.
 pub(super) const SLOW_HOLD_MS: u64 = STARTING.hold.as_secs() * 1000;
 
-/// A cause that can become a finding, with the rules for when that finding is sent.
+/// One problem of a workload, with the rules for when its notification is sent.
 pub(super) struct Trouble {
     pub reason: &'static Reason,
     pub cause: Cause,
     /// The name of the pod that shows the cause.
     pub pod: Option<String>,
     pub hold_ms: u64,
-    /// The finding is not sent before this time, however old it is.
+    /// No notification is sent before this time, however long the problem has lasted.
     pub not_before_ms: u64,
     pub caused_by: Option<ObjectRef>,
 }
 
 impl Trouble {
-    /// Returns `None` for a cause without a reason, which only `kontiki explain` shows.
+    /// Returns `None` if `cause.reason` is not set. Such a cause is only shown by `kontiki
+    /// explain`, and is not reported as a problem.
     pub fn new(cause: Cause) -> Option<Self> {
         let reason = cause.reason?;
         let hold_ms = reason.hold.as_secs() * 1000 + cause.allowance_ms;
         Some(Self { reason, cause, pod: None, hold_ms, not_before_ms: 0, caused_by: None })
     }
 
-    /// Picks the trouble to report. A failure of the workload itself ranks above an effect of a
-    /// node, because the notification about the node would hide that failure. Among troubles of
-    /// equal rank, the one that is due first wins.
+    /// Picks the problem to report. A failure of the workload itself ranks above a problem that a
+    /// failing node has caused. Otherwise only the node would get a notification, and the
+    /// workload's own failure would go unnoticed. Among problems of equal rank, the problem whose
+    /// notification is due first is chosen.
     pub fn worst(troubles: impl IntoIterator<Item = Self>) -> Option<Self> {
         troubles.into_iter().max_by_key(|it| {
             let rank = if it.caused_by.is_some() {
@@ -58,7 +62,8 @@ impl Trouble {
         })
     }
 
-    /// `lead` is the text before the cause, which names the object.
+    /// Builds the finding. Its text begins with `lead`, which names the object, and continues with
+    /// the cause.
     pub fn into_finding(
         self,
         check: Check,

@@ -1,5 +1,5 @@
-//! Serves `pods/log?kept=true`. It lists the failed and deleted pods whose logs the nodes have
-//! kept, or sends one of these logs.
+//! Serves `pods/log?kept=true`. Nodes keep the logs of failed and deleted pods. This handler lists
+//! such pods, or returns the kept log of one container.
 
 use http::StatusCode;
 use kontiki_apiserver::{ApiServer, Context, KeptLogOptions, LogOptions, Target};
@@ -16,7 +16,8 @@ pub async fn serve(
     query: &Query,
 ) -> Result<Response, Status> {
     if (LogOptions { container: None, ..log_options(query)? }) != LogOptions::default() {
-        let message = "kept: only the parameters container, uid, node and workload apply";
+        let message = "with kept=true, only the parameters container, uid, node and workload are \
+                       allowed";
         return Err(Status::bad_request(message));
     }
     let options = KeptLogOptions {

@@ -52,7 +52,7 @@ pub(crate) fn serve(state: &AppState) -> Response {
             [
                 "go_goroutines",
                 "gauge",
-                "Tasks of the API server, which are what goroutines are in Go.",
+                "Number of the API server's async tasks, the equivalent of goroutines.",
             ],
             Some(n_tasks as f64),
         ),
@@ -64,7 +64,7 @@ pub(crate) fn serve(state: &AppState) -> Response {
         env!("CARGO_PKG_VERSION")
     );
     text.add(
-        ["kubernetes_build_info", "gauge", "1, with the version in its labels."],
+        ["kubernetes_build_info", "gauge", "Always 1. The labels show the version."],
         [(labels, 1.0)],
     );
     if let Some(findings) = &state.findings {

@@ -47,10 +47,10 @@ pub async fn follow_revocations(replicas: Arc<dyn Replicas>, connections: OpenCo
             }
             Ok(Ok(None)) => sleep(REJECTED_RETRY_DELAY).await,
             Ok(Err(status)) => {
-                tracing::debug!(%status, "failed to poll for revocations");
+                tracing::debug!(%status, "failed to poll for revoked certificates");
                 sleep(RETRY_DELAY).await;
             }
-            Err(_) => tracing::debug!("a poll for revocations timed out"),
+            Err(_) => tracing::debug!("timed out polling for revoked certificates"),
         }
     }
 }

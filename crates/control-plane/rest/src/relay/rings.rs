@@ -106,7 +106,7 @@ impl Rings {
         match slot.get_or_try_init(|| self.open(kind)).await {
             Ok(ring) => Some(Arc::clone(ring)),
             Err(status) => {
-                tracing::debug!(%status, kind = kind.kind(), "failed to open a feed");
+                tracing::debug!(%status, kind = kind.kind(), "failed to watch a kind on a replica");
                 let mut slots = self.slots();
                 if slots.get(&key).is_some_and(|slot| !slot.initialized()) {
                     slots.remove(&key);
@@ -117,7 +117,12 @@ impl Rings {
     }
 
     async fn open(self: &Arc<Self>, kind: &Kind) -> Result<Arc<Ring>, Status> {
-        let timed_out = |_| Status::new(Reason::Timeout, "timed out opening a feed");
+        let timed_out = |_| {
+            Status::new(
+                Reason::Timeout,
+                "timed out opening a stream of watch events from a replica",
+            )
+        };
         let feed =
             tokio::time::timeout(OPEN_TIMEOUT, self.replicas.feed(kind.clone(), Start::Oldest))
                 .await

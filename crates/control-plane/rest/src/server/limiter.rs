@@ -157,8 +157,9 @@ impl Pool {
             tracing::warn!(
                 client = ?self.holders[&id],
                 closed = self.n_evicted,
-                "too many connections without a certificate. Closing connections of the client \
-                 that has the most. Make that client reuse its connections, or add replicas."
+                "too many connections without a certificate. Closing some connections of the \
+                 client with the most connections. Make that client reuse its connections, or add \
+                 replicas."
             );
         }
         if let Some(evicted) = self.remove(id) {

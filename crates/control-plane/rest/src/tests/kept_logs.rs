@@ -1,4 +1,5 @@
-//! Tests of `pods/log?kept=true`: who is authorized, and what the response is if no node answers.
+//! Tests of `pods/log?kept=true`, which returns the logs that nodes have kept of failed and deleted
+//! pods. The tests cover authorization, and the response if no node answers.
 
 use super::*;
 

@@ -164,7 +164,7 @@ fn slow_starts_and_rollouts_send_nothing() {
         assert_silent([deployment(1, [pod.clone()]), vec![pulling]].concat());
         assert_silent(deployment(1, [healthy("old"), pod]));
     }
-    // Another pod shows that the template works.
+    // A slow start causes no notification if another pod with the same template is ready.
     assert_silent(deployment(2, [healthy("old"), pod("new", 300, running(300, false))]));
     // A pod that is starting has no finding at all during its first minute.
     assert_eq!(findings(deployment(1, [pod("new", 50, running(50, false))])), []);

@@ -1,8 +1,9 @@
 //! Serves an OpenAPI document without ever holding all of it in memory. As a JSON tree, the
-//! document would take ten times the size of the CRDs, and the store's quota only counts the CRDs.
+//! document would need ten times as much memory as the CRDs that it describes, and no quota would
+//! limit that memory.
 //!
-//! A document is generated in chunks. A compressed copy is cached if it fits into the budget.
-//! Otherwise each response generates the chunks again.
+//! A document is generated in chunks. A compressed copy is cached if it fits into a fixed memory
+//! budget. Otherwise each response generates the chunks again.
 
 use std::io::{self, Cursor, Read as _, Write as _};
 use std::sync::Arc;
@@ -22,8 +23,8 @@ use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 use crate::encoding::accept::Format;
 use crate::encoding::respond::{self, Encoding, Response};
 
-/// The memory for the compressed documents of one OpenAPI version. Outdated documents count as long
-/// as they are being sent.
+/// The memory for the compressed documents of one OpenAPI version. An outdated document still
+/// counts against this limit while it is being sent to a client.
 const CACHE_BYTES: usize = 16 << 20;
 /// How much is decompressed at a time for a client that does not accept gzip.
 const CHUNK_BYTES: u64 = 64 << 10;
@@ -97,7 +98,8 @@ impl Document {
     }
 }
 
-/// The result of `respond` with an ETag, or 304 if `If-None-Match` has that ETag.
+/// Calls `respond` and adds an ETag to the response. If `If-None-Match` already has that ETag,
+/// returns 304 instead.
 pub fn with_etag(request: &HeaderMap, hash: &str, respond: impl FnOnce() -> Response) -> Response {
     let etag = format!("\"{hash}\"");
     let mut response = if request.get(IF_NONE_MATCH).is_some_and(|tag| *tag == etag) {
@@ -113,9 +115,8 @@ pub fn with_etag(request: &HeaderMap, hash: &str, respond: impl FnOnce() -> Resp
     response
 }
 
-/// Runs `work` with a cache of documents on a blocking thread, one request at a time. Building
-/// documents can take seconds. The work continues if the client gives up, so that the client's next
-/// attempt succeeds.
+/// Locks `cache` and runs `work` on a blocking thread, because building a document can take
+/// seconds. The work continues if the client gives up, so that the client's next attempt succeeds.
 pub async fn with_cache<C: Send + 'static, T: Send + 'static>(
     cache: &Arc<Mutex<C>>,
     work: impl FnOnce(&mut C) -> T + Send + 'static,

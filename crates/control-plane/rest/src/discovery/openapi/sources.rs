@@ -1,4 +1,5 @@
-//! Generates the paths and schemas of an OpenAPI document, from one source at a time.
+//! Generates the paths and schemas of an OpenAPI document, from one source at a time. A source is a
+//! set of kinds, or the document of an aggregated API server.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -27,7 +28,8 @@ impl Source {
         kinds.chunk_by(are_together).map(|kinds| Self::Kinds(kinds.to_vec()))
     }
 
-    /// An aggregated server only contributes the paths of its group version.
+    /// Returns the API paths of this source. From an aggregated API server, only the paths of its
+    /// own group version are used.
     pub fn paths(&self) -> Map<String, Value> {
         match self {
             Self::Kinds(kinds) => openapi::paths(kinds),
@@ -57,8 +59,8 @@ fn section(spec: &OpenApiDocument, pointer: &str) -> Map<String, Value> {
     section.map(std::mem::take).unwrap_or_default()
 }
 
-/// The paths or the schemas of each source. A name that an earlier source has already provided is
-/// skipped.
+/// Yields the paths or the schemas of each source, depending on `select`. A name that an earlier
+/// source has already provided is skipped.
 pub fn members(
     sources: &Arc<[Source]>,
     select: fn(&Source) -> Map<String, Value>,

@@ -14,8 +14,8 @@ async fn read_with_a_pause(path: &str, is_http2: bool) -> hyper::Result<usize> {
     let mut config = rustls::ClientConfig::clone(server.pki.connector(None).config());
     config.alpn_protocols.retain(|_| is_http2);
     let mut io = connect(&server, &Arc::new(config).into()).await.unwrap();
-    // hyper reads an HTTP/2 connection in a background task, so the pause is made in a relay
-    // between hyper and the socket.
+    // hyper reads an HTTP/2 connection in a background task, which the test cannot pause. So the
+    // test puts a relay between hyper and the socket, and pauses the relay.
     let (near, mut far) = tokio::io::duplex(1 << 16);
     let mut relay = std::pin::pin!(async move {
         let _ = tokio::io::copy_bidirectional(&mut io, &mut far).await;
