@@ -211,8 +211,8 @@ fn check_store(usage: &StoreUsage, report: &mut Report) {
     if objects >= STORE_WARNING_PERCENT {
         let replica = &usage.limited_by;
         causes.push(format!(
-            "The store has {used}. New objects are refused at 100%. The quota comes from the \
-             replica {replica}, which has the lowest limit of all replicas."
+            "The store has {used}. New objects are refused at 100%. The replica {replica} sets \
+             the quota, because it has the lowest limit of all replicas."
         ));
     }
     if events >= STORE_WARNING_PERCENT {
