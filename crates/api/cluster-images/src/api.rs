@@ -1,5 +1,8 @@
-//! What replicas serve to commands and nodes. `IMAGE` is `NAMESPACE/NAME/ID`, and an error is a
-//! `Status`.
+//! The HTTP API for the images that a cluster stores. Control-plane replicas serve it to the CLI
+//! and to nodes.
+//!
+//! In the table, `IMAGE` stands for `NAMESPACE/NAME/ID`, and a transfer is a tar stream of the
+//! image's config and layers. Errors are returned as a Kubernetes `Status`.
 //!
 //! | request | body | response |
 //! |---|---|---|

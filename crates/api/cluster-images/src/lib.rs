@@ -1,5 +1,5 @@
-//! The images that a cluster keeps: their names, and the requests by which commands, replicas and
-//! nodes pass them on.
+//! Defines the names of the images that a cluster stores itself, and the requests that carry these
+//! images between the CLI, the control-plane replicas and the nodes.
 //!
 //! ```text
 //! command ─ /images/… ─▶ replica ─ /clusterImages/…, through tunnels ─▶ the runtimes of agents

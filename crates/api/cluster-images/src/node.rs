@@ -1,4 +1,8 @@
-//! What agents serve to replicas. `IMAGE` is `NAMESPACE/NAME/ID`, and an error is plain text.
+//! The HTTP API through which control-plane replicas manage the cluster's images on a node. The
+//! node's agent serves it.
+//!
+//! In the table, `IMAGE` stands for `NAMESPACE/NAME/ID`, and a transfer is a tar stream of the
+//! image's config and layers. Errors are returned as plain text.
 //!
 //! | request | body | response |
 //! |---|---|---|
@@ -40,7 +44,7 @@ pub struct Missing {
     pub layers: Vec<String>,
 }
 
-/// The blobs that a replica asks for.
+/// Selects the parts of an image that the node should send to the replica.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Export {

@@ -1,11 +1,12 @@
-//! The client with which a replica calls the HTTP API of a node's agent.
+//! The client with which a control-plane replica calls the HTTP API of a node's agent.
 //!
 //! It adds what every such call needs: a time limit, a limit on the size of the response, and one
 //! error for an agent that is too old to know the request. The API server provides the
-//! [`Transport`], which opens a tunnel through the node's session.
+//! [`Transport`], which tunnels the request through the connection that the agent keeps open to the
+//! control plane.
 //!
-//! The paths and messages belong to the crate of each feature. Errors do not name the node, because
-//! callers usually report them under the node's name.
+//! This crate defines no paths or message types. Each feature defines those in its own crate.
+//! Errors do not name the node, because callers usually report them under the node's name.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -110,7 +111,8 @@ impl Call<'_> {
         Self { unsupported_status, ..self }
     }
 
-    /// Returns a successful response, whose body the caller streams or whose connection it upgrades.
+    /// Sends the request, and returns the response if it is successful. The caller can then stream
+    /// the body or upgrade the connection.
     pub async fn send(self) -> Result<Response<Body>, Error> {
         within(self.timeout, self.exchange()).await
     }

@@ -1,5 +1,6 @@
-//! Admits an administrator's change to the settings that replicas apply. It validates the values,
-//! makes sure that no replica would ignore them, and records that they are approved.
+//! Admission for the cluster settings that control-plane replicas apply. When an administrator
+//! changes such a setting, this module validates the value, checks that every replica supports the
+//! key, and records the value as approved. Replicas only use approved values.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -51,7 +52,8 @@ impl LiveSettings {
     }
 
     async fn admit_change(&self, old: &Values, new: &Values) -> Result<AdmittedSettings> {
-        // The Secret may just have been written through another replica.
+        // Catch up with the leader first, because the Secret with the credentials may just have
+        // been written through another replica.
         self.catch_up().await;
         let snapshot = self.consensus.store().snapshot();
         let cluster_id = self.consensus.cluster_id();

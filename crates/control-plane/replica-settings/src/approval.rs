@@ -1,9 +1,9 @@
 //! The internal record of the setting values that an administrator has approved.
 //!
 //! Release 0.2.0 lets anybody who can edit ConfigMaps in `kube-system` write any key, before an
-//! upgrade or during it. A replica therefore only uses values that this record confirms. Admission
-//! writes the record in the same transaction as the ConfigMap or Secret, and the API does not
-//! expose it.
+//! upgrade or during it. A replica therefore only uses values that this record lists as approved.
+//! Admission writes the record in the same transaction as the ConfigMap or Secret, and the API does
+//! not expose it.
 
 use anyhow::{Result, bail, ensure};
 use kontiki_pki::digest_of_der;
@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::values::{BACKUP, BACKUP_CLUSTER_ID, BACKUP_TO, Values, group_of};
 
-/// An administrator rebuilds this record by setting the values again.
+/// If this record cannot be decoded, it is set aside instead of blocking writes. An administrator
+/// can rebuild it by setting the values again.
 pub(crate) const RECORD: Record<Approval> =
     Record::new("approved-settings", IfUndecodable::SetAside);
 
@@ -36,12 +37,12 @@ pub fn resume_backups_command(cluster_id: &str) -> String {
 }
 
 impl Approval {
-    /// A record that is missing or cannot be decoded confirms nothing.
+    /// Reads the record. If it is missing or cannot be decoded, no value counts as approved.
     pub(crate) fn read(snapshot: &Snapshot) -> Self {
         RECORD.read_or_log(snapshot).as_deref().cloned().unwrap_or_default()
     }
 
-    /// Confirms the values that an administrator has changed, and no others.
+    /// Approves the values that differ between `old` and `new`, and no others.
     pub(crate) fn approve(&mut self, old: &Values, new: &Values, cluster_id: &str) {
         let is_changed = |key: &str| old.get(key) != new.get(key);
         // When the backup destination changes, also forget the other backup keys that are no longer
@@ -59,12 +60,13 @@ impl Approval {
         }
     }
 
-    /// False in a cluster that has inherited the heartbeat URL from a snapshot.
+    /// Whether the heartbeat URL was set in this cluster, rather than inherited from a snapshot.
     pub(crate) fn owns_heartbeat(&self, cluster_id: &str) -> bool {
         self.heartbeat_cluster_id == cluster_id
     }
 
-    /// Fails unless this cluster may use `values`, which are all keys of one group.
+    /// Fails unless `values` are approved for this cluster. `values` must hold all keys of `group`,
+    /// such as all `backup.*` keys.
     pub(crate) fn check(&self, group: &str, values: &Values, cluster_id: &str) -> Result<()> {
         let approved = self.digests.keys().filter(|key| group_of(key) == group);
         // An approved key must still be set, unless it is stored in a Secret. Deleting a Secret
@@ -75,13 +77,15 @@ impl Approval {
         if let Some(key) = keys.find(|key| digest(key).as_ref() != self.digests.get(*key)) {
             bail!(
                 "{key} was changed through a replica of an earlier release, which does not check \
-                 who makes the change. Run `kontiki config unset {group}`, and set it again"
+                 who makes the change. Run `kontiki config unset {group}`, and then set the values \
+                 again"
             );
         }
         ensure!(
             group != BACKUP || self.backup_cluster_id == cluster_id,
-            "backups are paused, because this cluster is restored or recovered from the one that \
-             they were set for. Change {BACKUP_TO}, or keep the destination with `{}`",
+            "backups are paused, because they were configured for the cluster from which this \
+             cluster was restored or recovered. Change {BACKUP_TO}, or keep the destination with \
+             `{}`",
             resume_backups_command(cluster_id)
         );
         Ok(())

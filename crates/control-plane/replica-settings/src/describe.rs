@@ -13,14 +13,15 @@ use serde_json::{Value, json};
 use crate::stored::Stored;
 use crate::values::{AUTHENTICATION, BACKUP, EVENT_TTL, PROFILES, STORE_QUOTA, Values, group_of};
 
-/// Stands for a value that holds credentials.
+/// The placeholder that is shown instead of a value that contains credentials.
 const HIDDEN: &str = "(hidden)";
 
-/// A replica's own config.
+/// The settings in this replica's config file.
 pub(crate) struct Config<'a> {
     config: &'a ServerConfig,
     inherited: InheritedSettings,
-    /// The cluster's keys that the config sets, in the form that they have in the store.
+    /// The cluster-wide keys that the config file sets. Their values are formatted as they would be
+    /// in the store.
     values: Values,
 }
 
@@ -42,7 +43,7 @@ impl<'a> Config<'a> {
         Self { config, inherited, values }
     }
 
-    /// The keys on which all replicas should agree.
+    /// Lists the cluster-wide settings, which should have the same value on all replicas.
     pub(crate) fn cluster_keys(&self, stored: &Stored) -> Vec<Setting> {
         let mut problems = stored.problems.clone();
         let mut in_store = stored.values.clone();
@@ -91,7 +92,7 @@ impl<'a> Config<'a> {
         Some((self.config.memory_budget(memory_bytes).ok()?.quota_bytes >> 20).to_string())
     }
 
-    /// The networks and node ports, which cannot change while the cluster runs.
+    /// Lists the settings for networks and node ports, which cannot change while the cluster runs.
     fn shared_keys(&self) -> impl Iterator<Item = Setting> {
         self.config.shared().into_iter().map(|(key, text)| {
             let is_inherited = self.inherited.shared.get(&key) == Some(&text);
@@ -102,16 +103,18 @@ impl<'a> Config<'a> {
             } else {
                 Source::Default
             };
-            // Two spellings of a network must not look like a disagreement.
+            // Normalize the value, so that replicas that spell the same network differently do not
+            // appear to disagree.
             let value = Some(text.replace(' ', "").to_ascii_lowercase());
             Setting { key, value, source, overrides_file: false, problem: None }
         })
     }
 
-    /// The other keys of the config, except for `[join]`, which may hold a token.
+    /// Lists the settings that only concern this machine. `[join]` is left out, because it may
+    /// contain a token.
     pub(crate) fn machine_keys(&self) -> Vec<Setting> {
         let ServerConfig { listen, peer_listen, .. } = *self.config;
-        // Complete the default config, so that a detected name or address counts as a default.
+        // Fill in the detected name and addresses, so that these values are reported as defaults.
         let detected = ServerConfig { listen, peer_listen, ..ServerConfig::default() }.complete();
         let ServerConfig { listen, peer_listen, .. } = ServerConfig::default();
         let defaults =
@@ -135,7 +138,7 @@ impl<'a> Config<'a> {
 fn all_values(config: &ServerConfig) -> BTreeMap<String, Option<String>> {
     // Unlike `json!`, this does not panic if a path is not UTF-8.
     let mut tree = serde_json::to_value(config).unwrap_or_default();
-    // These keys have no serialized value if they have their defaults.
+    // Add these keys explicitly, because serialization omits their default values.
     tree["dashboard"] = config.dashboard.into();
     tree["local-certificates"] = config.local_certificates.into();
     tree["relaxed-timing"] = config.has_relaxed_timing().into();
@@ -172,7 +175,8 @@ fn backup_values(config: &BackupConfig) -> Values {
     values
 }
 
-/// By default, volumes have the same `interval` and `keep` as snapshots.
+/// Fills in the defaults for backups of volumes, which are the `interval` and `keep` of the
+/// cluster's own backups.
 fn derive_volume_defaults(settings: &mut [Setting]) {
     for (key, parent) in
         [("backup.volumes.interval", "backup.interval"), ("backup.volumes.keep", "backup.keep")]

@@ -1,4 +1,5 @@
-//! The replica's part in the cluster settings, which `kontiki-settings` declares.
+//! Validates, applies and reports the cluster settings on a control-plane replica. The settings
+//! themselves are declared in `kontiki-settings`.
 //!
 //! Replicas apply the settings for backups, notifications, OIDC and a few others. A value passes
 //! through these modules on its way from `kontiki config set` to `kontiki config list`:

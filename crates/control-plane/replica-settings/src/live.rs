@@ -30,7 +30,8 @@ pub struct LiveSettings {
     pub(crate) config: ServerConfig,
     pub(crate) consensus: SharedReplica,
     pub(crate) oidc: Arc<OidcSources>,
-    /// The runtime for the tasks of OIDC providers, because callers may be on other runtimes.
+    /// The Tokio runtime on which the background tasks of OIDC providers are spawned. It is stored
+    /// here, because the getters may be called from other runtimes.
     pub(crate) runtime: Handle,
     file: Parsed,
     stored: Mutex<Arc<Stored>>,
@@ -63,17 +64,18 @@ impl LiveSettings {
         this
     }
 
-    /// Applies every change of the store, until it is aborted.
+    /// Watches the store and applies each change of the settings. Runs until the task is aborted.
     pub async fn follow(self: Arc<Self>) {
         let changes = Changes::of_keys(self.consensus.store(), stored::sources());
         loop {
             self.current();
-            // Hold the lock during the export, so that an older interval cannot overwrite a newer
-            // one.
+            // Hold the lock while updating the metric, so that an older interval cannot overwrite a
+            // newer one.
             self.export_backup_interval(&self.stored.lock());
             tokio::select! {
                 () = changes.next() => {}
-                // The interval also depends on the membership, which sends no notification.
+                // Poll as well. The backup interval also depends on which replicas are members, and
+                // there is no notification when that changes.
                 () = ticks::next(CHECK_PERIOD) => {}
             }
         }
@@ -100,7 +102,8 @@ impl LiveSettings {
         let policy = stored.parsed.backup.as_ref().or(self.file.backup.as_ref());
         self.backup.send_replace(policy.cloned());
         self.export_backup_interval(stored);
-        // Send the config only if it has changed, because a new config interrupts the deliveries.
+        // Send the config only if it has changed, because a new config interrupts the notifications
+        // that are being sent.
         if **self.notify.borrow() != stored.parsed.notify {
             self.notify.send_replace(Arc::new(stored.parsed.notify.clone()));
         }
@@ -172,7 +175,7 @@ impl kontiki_backups::Settings for LiveSettings {
     }
 }
 
-/// The interval of backups that are set but not in effect.
+/// The interval in the stored backup settings, even if those settings are not in effect.
 fn intended_interval(stored: &Stored) -> Option<Duration> {
     let values = replica_values(&stored.data);
     values.get(BACKUP_TO)?;
@@ -183,10 +186,10 @@ fn intended_interval(stored: &Stored) -> Option<Duration> {
 fn log_changes(old: &Stored, new: &Stored) {
     let set = new.values.iter().filter(|(key, text)| old.values.get(*key) != Some(*text));
     for (key, _) in set {
-        tracing::info!(key, "using a value of the cluster's settings");
+        tracing::info!(key, "using this key from the cluster settings");
     }
     for key in old.values.keys().filter(|key| !new.values.contains_key(*key)) {
-        tracing::info!(key, "no longer using a value of the cluster's settings");
+        tracing::info!(key, "no longer using this key from the cluster settings");
     }
     for (key, problem) in &new.problems {
         if old.problems.get(key) != Some(problem) {

@@ -23,7 +23,8 @@ pub(crate) fn config(values: &Values, declared: &ReplicaSettings) -> Result<Conf
     })
 }
 
-/// Whether an administrator has said that this cluster replaces the one that it was restored from.
+/// Whether an administrator has said that this cluster replaces the original cluster, from which it
+/// was restored.
 pub(crate) fn is_successor(values: &Values, cluster_id: &str) -> bool {
     values.get(NOTIFY_CLUSTER_ID).is_some_and(|id| id == cluster_id)
 }

@@ -17,7 +17,7 @@ use crate::LiveSettings;
 use crate::describe::Config;
 use crate::values::BACKUP_TO;
 
-/// Returns the settings that the callee uses.
+/// The call with which one replica asks another for the settings that it uses.
 const REPORT: PeerMethod<(), Replica> = PeerMethod::new("settings", Codec::EMPTY, Codec::JSON);
 /// How long a replica waits to catch up with the leader. After that, for example without a quorum,
 /// it uses its local state.
@@ -75,8 +75,8 @@ impl LiveSettings {
             && let Some(setting) = cluster.iter_mut().find(|it| it.key == BACKUP_TO)
         {
             setting.problem = Some(
-                "the directory lacks the last backup. Mount the same network file system there on \
-                 every replica"
+                "this replica does not find the latest backup in the directory. Mount the same \
+                 network file system at that path on every replica"
                     .to_owned(),
             );
         }

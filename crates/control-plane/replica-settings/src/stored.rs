@@ -17,7 +17,8 @@ use crate::values::{
     BACKUP, BACKUP_TO, NOTIFY, NOTIFY_CLUSTER_ID, Parsed, Values, group_of, in_group, is_bucket,
 };
 
-/// The objects that the settings come from.
+/// The store keys of the objects that hold the settings: the Secrets, the ConfigMap, and the record
+/// of the values that an administrator has approved.
 pub(crate) fn sources() -> Vec<Key> {
     let others = [Key::new(CONFIG_MAPS, NAMESPACE, NAME), approval::RECORD.key()];
     secret_keys().map(|it| Key::new(SECRETS, NAMESPACE, it.secret)).chain(others).collect()
@@ -33,7 +34,7 @@ fn data(snapshot: &Snapshot) -> Values {
     stored.and_then(|it| it.typed::<ConfigMap>().ok()?.data.clone()).unwrap_or_default()
 }
 
-/// A key that is stored in a Secret, with its value.
+/// Reads a setting that is stored in a Secret, and returns its key and value.
 fn secret(snapshot: &Snapshot, key: &str) -> Option<(String, String)> {
     let SecretKey { secret, entry, .. } = secret_key(key)?;
     let secret = snapshot.find(SECRETS, NAMESPACE, secret)?.typed::<Secret>().ok()?;
@@ -41,7 +42,8 @@ fn secret(snapshot: &Snapshot, key: &str) -> Option<(String, String)> {
     Some((key.to_owned(), text))
 }
 
-/// Adds the S3 access key to the values of a group, if the backup destination is a bucket.
+/// Adds the S3 access key to a group of settings, such as all `backup.*` keys, if the group's
+/// backup destination is a bucket.
 pub(crate) fn with_credentials(mut group: Values, snapshot: &Snapshot) -> Values {
     if is_bucket(&group) {
         group.extend(secret(snapshot, BACKUP_CREDENTIALS));
@@ -49,7 +51,7 @@ pub(crate) fn with_credentials(mut group: Values, snapshot: &Snapshot) -> Values
     group
 }
 
-/// The destination of backups in the cluster's settings, even if they are paused.
+/// The destination of backups in the cluster's settings, even if backups are paused.
 pub fn stored_destination(snapshot: &Snapshot) -> Option<String> {
     replica_values(&data(snapshot)).remove(BACKUP_TO)
 }
@@ -60,7 +62,7 @@ pub(crate) struct Stored {
     pub(crate) revisions: Vec<Option<Revision>>,
     /// All keys of the ConfigMap, whether they are in effect or not.
     pub(crate) data: Values,
-    /// The replicas' keys that are in effect, including those in Secrets.
+    /// The settings that this replica applies, including those that are stored in Secrets.
     pub(crate) values: Values,
     pub(crate) parsed: Parsed,
     /// Why a stored value is not in effect, by key. A problem that affects a whole group is listed
@@ -110,8 +112,8 @@ impl Stored {
         this
     }
 
-    /// Completes the config of notifications. A restored cluster must not pass for the original, so
-    /// it gets a distinct name and does not call the original's heartbeat URL.
+    /// Completes the config of notifications. A restored cluster must not be mistaken for the
+    /// original, so it gets a distinct name and does not call the original's heartbeat URL.
     fn complete_notify(&mut self, approval: &Approval, cluster_id: &str) {
         let config = &mut self.parsed.notify;
         config.cluster = notify::cluster_label(&config.cluster, &self.values, cluster_id);
@@ -125,9 +127,9 @@ impl Stored {
         if !is_own && config.heartbeat.take().is_some() {
             self.values.remove(NOTIFY_HEARTBEAT);
             let problem = format!(
-                "the heartbeat is paused, because this cluster is restored or recovered from the \
-                 one that it was set for. Change {NOTIFY_HEARTBEAT}, or keep the URL with \
-                 `kontiki config set {NOTIFY_CLUSTER_ID}={cluster_id}`"
+                "the heartbeat is paused, because it was configured for the cluster from which \
+                 this cluster was restored or recovered. Change {NOTIFY_HEARTBEAT}, or keep the \
+                 URL with `kontiki config set {NOTIFY_CLUSTER_ID}={cluster_id}`"
             );
             self.problems.insert(NOTIFY_HEARTBEAT.to_owned(), problem);
         }

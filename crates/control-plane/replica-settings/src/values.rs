@@ -52,18 +52,20 @@ pub(crate) fn is_bucket(values: &Values) -> bool {
 /// The parsed settings, either from the store or from a replica's config file.
 #[derive(Default)]
 pub struct Parsed {
-    /// The values as their declarations parse them. The other fields need further checks.
+    /// The values after the basic parsing that `kontiki-settings` defines for each key. The fields
+    /// below hold the settings that need further checks.
     pub(crate) declared: ReplicaSettings,
     pub(crate) authentication: Option<Value>,
     pub(crate) backup: Option<Arc<Policy>>,
-    /// Only set for a config file.
+    /// Only set if the settings come from a config file. A value from the store is in `declared`.
     pub(crate) event_ttl: Option<Duration>,
     pub(crate) notify: kontiki_notifier::Config,
     pub(crate) profiles: Option<Vec<Profile>>,
 }
 
 impl Parsed {
-    /// The backups, `event-ttl` and scheduler profiles of a replica's own config.
+    /// Parses the backup settings, `event-ttl` and the scheduler profiles in a replica's config
+    /// file.
     pub fn from_config(config: &ServerConfig) -> Result<Self> {
         let profiles = config.scheduler_profiles.iter().map(scheduling::profile);
         Ok(Self {
@@ -92,7 +94,7 @@ impl Parsed {
     }
 }
 
-/// Adds `values` to `settings`, each parsed as its declaration says.
+/// Parses each of `values` as the type that is declared for its key, and sets it in `settings`.
 fn declare(mut settings: ReplicaSettings, values: &Values) -> Result<ReplicaSettings> {
     for (key, text) in values {
         settings.set(key, text).with_context(|| key.clone())?;
@@ -144,8 +146,8 @@ fn backup(values: &Values, declared: &ReplicaSettings) -> Result<BackupConfig> {
     let has_s3 = is_bucket(values) || values.keys().any(|key| key.starts_with("backup.s3."));
     Ok(BackupConfig {
         to: declared.backup_to.clone().context(
-            "backup.to: is required with any other key of backups. To remove all of these keys, \
-             run `kontiki config unset backup`.",
+            "backup.to: is required if any other backup key is set. To remove all backup keys, run \
+             `kontiki config unset backup`.",
         )?,
         interval: declared.backup_interval.clone(),
         keep: declared.backup_keep,

@@ -1,14 +1,20 @@
-//! The control loop of one volume. The volume has two copies: the owner, which the pods use, and
-//! the standby. In each round, the loop sends each copy an order, which states the copy's desired
-//! state.
+//! The control loop of one standby volume. The volume has two copies on different nodes: the owner,
+//! which the pods use, and the standby. The volume's record, an annotation of the PersistentVolume,
+//! says which copy has which role.
+//!
+//! In each round, the loop sends each copy an order, which is a message with the copy's desired
+//! state. The copy answers with a report of its actual state.
 //!
 //! ```text
 //! read the record ─▶ send its orders to both copies ─▶ derive the next record from their reports ─▶ store it
 //! ```
 //!
-//! Everything that an order forbids a node to do follows from the volume's record alone. The next
-//! record is stored only if the volume still has the revision from which the orders were made. A
-//! deposed leader or a late message can therefore delay a step, but cannot make it unsafe.
+//! Every restriction in an order, such as "stop writing", is derived from the record alone. The
+//! next record is stored only if the volume has not changed since the orders were sent. A former
+//! leader or a late message can therefore delay a step, but cannot make it unsafe.
+//!
+//! With automatic failover, the owner is also fenced: its pods lose their network unless the
+//! standby keeps renewing the owner's lease.
 
 mod failover;
 mod standby;
@@ -37,7 +43,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long pods may be unschedulable after a drain, before their volume moves back to the previous
 /// node.
 const RETURN_DELAY_MS: u64 = 30_000;
-/// How often the text of a lasting problem may change, since each change is a write.
+/// The minimum time between updates of the record that only reword an ongoing problem. Each update
+/// is a write to the store.
 const PROBLEM_PERIOD: Duration = Duration::from_secs(60);
 
 struct Coordinator {
@@ -49,7 +56,7 @@ struct Coordinator {
     last_transfer: Option<Instant>,
     failed_transfers: Option<Failures>,
     failed_orders: Option<Failures>,
-    /// When no node for a standby was found, and why.
+    /// The time of the last search that found no node for a standby, and the reason.
     failed_search: Option<(Instant, String)>,
     /// The nodes on which a standby has failed recently. The most recent failure comes last.
     failed_nodes: Vec<String>,
@@ -119,7 +126,8 @@ impl Coordinator {
         }
         self.delete_stranded_pods(situation).await;
         let cause = self.reason_to_move(situation);
-        // A drain has to wait for the volume to move, unless the volume has nowhere to go.
+        // `is_leaving` makes a drain of the node wait for the volume to move. It is not set if the
+        // volume has nowhere to go.
         let is_leaving = cause.is_some()
             && (situation.standby_can_take_pods() || situation.record.copy_problem.is_none());
         let reports = self.send_orders(situation, is_leaving).await;
@@ -144,8 +152,8 @@ impl Coordinator {
             }
         }
         failover::update_fencing(situation, &reports, &mut next);
-        // Store a change of fencing at once. Turning it off is urgent, and maintaining the standby
-        // can take several calls.
+        // If the fencing state has changed, skip the maintenance of the standby, which can take
+        // several calls. Turning fencing off is urgent, so the change must be stored at once.
         if next.fencing == situation.record.fencing {
             self.maintain_standby(situation, &reports, &mut next).await;
         }
@@ -234,8 +242,8 @@ impl Coordinator {
     }
 
     /// Makes the standby the owner. After a move, the old owner becomes the standby. After a
-    /// failure, the old owner's copy becomes an orphan, because it may have writes that the standby
-    /// lacks.
+    /// failure, the old owner's copy is dropped from the record. That copy is not deleted, because
+    /// it may have writes that the standby lacks.
     async fn switch(
         &self,
         situation: &Situation,
@@ -276,7 +284,7 @@ impl Coordinator {
 
     /// Deletes the pods that are bound to the volume's previous node, so that their controllers
     /// replace them. After a failure the deletion is forced, because the node cannot confirm it.
-    /// That is safe, because the pods are fenced.
+    /// That is safe, because fencing has already cut the pods off from the network.
     async fn delete_stranded_pods(&self, situation: &Situation) {
         let is_forced = situation
             .record

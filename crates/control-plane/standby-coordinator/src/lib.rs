@@ -1,9 +1,11 @@
-//! Coordinates the volumes of the storage class `standby` on the leader. It gives each volume a
-//! standby copy on another node, and keeps that copy up to date. After a drain or a failure, it
-//! makes the standby the owner, which is the copy that pods use. `docs/design/standby-volumes.md`
-//! explains the design.
+//! Coordinates the volumes of the storage class `standby`. The coordinator runs on the leader of
+//! the control plane. It gives each volume a standby copy on another node, and keeps that copy up
+//! to date. After a drain or a failure, it makes the standby the owner, which is the copy that pods
+//! use. `docs/design/standby-volumes.md` explains the design.
 //!
-//! This crate contains neither consensus nor HTTP, nor the rules by which a node protects its copy.
+//! The crate reaches the store and the nodes only through the [`Cluster`] trait, so it contains no
+//! consensus or HTTP code. The rules by which a node protects its copy are in
+//! `kontiki-standby-volumes`.
 
 mod coordinator;
 pub mod situation;
@@ -48,8 +50,8 @@ pub trait Cluster: Send + Sync + 'static {
     /// Returns after `limit`, or earlier if the situation may have changed.
     async fn wait(&self, limit: Duration);
 
-    /// Stores the record and points the volume at its owner, in one write that fails unless the
-    /// volume is still at `revision`.
+    /// Stores the record of the volume's copies, and points the PersistentVolume at the owner. Both
+    /// happen in one write, which fails unless the volume is still at `revision`.
     async fn store(&self, revision: u64, record: &Record) -> Result<()>;
     async fn delete_pod(&self, pod: &PodRef, is_forced: bool) -> Result<()>;
     /// Records an Event about the claim.
@@ -64,7 +66,7 @@ pub trait Cluster: Send + Sync + 'static {
         to: &Location,
         parent: Option<Snapshot>,
     ) -> Result<(), TransferError>;
-    /// Deletes a replaced copy. Also succeeds if the copy is already gone, or has to be kept as an
-    /// orphan.
+    /// Deletes a former standby. Also succeeds if the copy is already gone, or if the node keeps
+    /// the copy because it may have data that the owner lacks.
     async fn discard(&self, copy: &ReplacedCopy) -> Result<()>;
 }

@@ -1,5 +1,8 @@
 //! Derives the observed state of a standby volume from the cluster's objects: the volume, its
 //! claim, its nodes and its pods.
+//!
+//! Such a volume has two copies on different nodes: the owner, which the pods use, and the standby.
+//! A switch makes the standby the new owner.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
@@ -26,11 +29,13 @@ use kontiki_volume_copies::standby::{Policy, Record, can_be_fenced};
 use kontiki_volume_copies::{Choice, MOVING_TO, awaits_check, claim_of};
 use serde::de::DeserializeOwned;
 
-/// Automatic failover needs this many replicas. With fewer, one failure could take down both the
-/// standby and the control plane, which would stop a healthy owner.
+/// Automatic failover needs this many control-plane replicas. With fewer, one failure could take
+/// down both the standby and the control plane. A healthy owner would then stop serving, because it
+/// needs one of the two to keep running.
 const MIN_VOTERS: usize = 3;
-/// A pod on the previous node counts as stranded if it was created at most this long after the
-/// switch. A later pod has chosen that node deliberately.
+/// After a switch, a pod on the previous node counts as stranded and is deleted. This only applies
+/// to pods that were created at most this long after the switch. A pod that was created later was
+/// put on that node deliberately.
 const STRANDED_WITHIN_MS: u64 = 10_000;
 /// The prefix of the taints that represent a cordon or a node condition. They are ignored, because
 /// they are temporary.
@@ -51,14 +56,15 @@ pub struct Situation {
     pub standby: Option<NodeState>,
     pub standby_suits_pods: bool,
     pub lease_address: Option<SocketAddr>,
-    /// The nodes that have a standby or a replaced copy, and are not down.
+    /// The nodes that have the standby or a former standby, and are not down.
     pub connected_nodes: BTreeSet<String>,
     /// A pod on the owner's node uses the claim, and is not terminating.
     pub has_active_pods: bool,
     pub has_unschedulable_pods: bool,
     /// The pods that the last switch has left on the previous node.
     pub stranded_pods: Vec<PodRef>,
-    /// Another volume or a command keeps the pods on their node.
+    /// Whether the volume must not move automatically. Either the pods use another volume that
+    /// cannot move with them, or a command is already moving this volume.
     pub is_pinned: bool,
     /// Why an automatic promotion would not be safe.
     pub fencing_obstacle: Option<&'static str>,
@@ -74,7 +80,7 @@ pub struct NodeState {
 pub enum Health {
     Ready,
     NotReady,
-    /// The agent does not report. The time is 0 for a deleted Node.
+    /// The node's agent has stopped reporting. `since_unix_ms` is 0 if the Node has been deleted.
     Down {
         since_unix_ms: u64,
     },
@@ -126,7 +132,7 @@ pub struct VolumeView<'a> {
     record: Record,
     namespace: String,
     claim: String,
-    /// The claim's pods that are on the owner's node, or on none yet.
+    /// The claim's pods that are on the owner's node, or are not scheduled yet.
     pods: Vec<Arc<Pod>>,
     /// The other volumes of these pods that are restricted to certain nodes, sorted by the name of
     /// their claim.
@@ -210,7 +216,8 @@ impl<'a> VolumeView<'a> {
         get(self.snapshot, NODES, "", name)
     }
 
-    /// Whether the claim's pods could ever run on a node. Their requests are not considered.
+    /// Whether the claim's pods could ever run on a node. Their resource requests are not
+    /// considered.
     fn suits(&self, node: &Node) -> bool {
         let name = node.metadata.name.as_deref().unwrap_or("");
         let labels = node.metadata.labels.clone().unwrap_or_default();
@@ -223,7 +230,8 @@ impl<'a> VolumeView<'a> {
                 .all(|taint| any_tolerates(tolerations.unwrap_or_default(), taint))
                 && matches_node_affinity(pod, &labels, name)
         };
-        // The volumes of one pod have to move together, so all use the same nodes as the first one.
+        // The volumes of one pod have to move together. The volume whose claim name sorts first
+        // chooses the nodes, and the other volumes use the same nodes.
         let first = self
             .siblings
             .iter()
@@ -249,7 +257,8 @@ impl<'a> VolumeView<'a> {
             record: record.clone(),
             claim: claim_of(volume)?,
             size_bytes: u64::try_from(capacity(volume).value()).ok()?,
-            // The health checks report an invalid annotation.
+            // An invalid annotation falls back to the default policy. The cluster's health checks
+            // report the error.
             policy: self
                 .get_claim(&self.claim)
                 .and_then(|it| Policy::of(&it).ok())
@@ -293,11 +302,14 @@ impl<'a> VolumeView<'a> {
             Some("the control plane has fewer than three replicas")
         } else if !self.siblings.is_empty() {
             Some(
-                "a pod of the claim has another local volume, whose copy would be from a \
-                 different point in time",
+                "a pod that mounts the claim also uses another local volume, so after a failover \
+                 the two volumes would have data from different points in time",
             )
         } else if !self.pods.iter().all(|pod| can_be_fenced(pod)) {
-            Some("a pod of the claim has hostNetwork or a RuntimeClass, and so cannot be fenced")
+            Some(
+                "a pod that mounts the claim uses hostNetwork or a RuntimeClass, so its network \
+                 cannot be cut off during a failover",
+            )
         } else {
             None
         }
@@ -348,7 +360,8 @@ impl<'a> VolumeView<'a> {
     }
 }
 
-/// The node's own address in the pod network, which the other nodes reach even behind NAT.
+/// The address at which a standby on this node grants leases to the owner. It is the node's own
+/// address in the pod network, which other nodes can reach even if the node is behind NAT.
 fn lease_address(node: &Node) -> Option<SocketAddr> {
     let spec = node.spec.as_ref()?;
     let mut cidrs = spec.pod_cidrs.iter().flatten().chain(&spec.pod_cidr);

@@ -43,8 +43,8 @@ pub async fn channel(endpoint: &str, token: &Token) -> Result<Channel> {
         .await
         .with_context(|| {
             format!(
-                "no API server answers at {endpoint} with the token's certificate authority. Check \
-                 the address, and check that the token belongs to this cluster. Cause"
+                "no API server answers at {endpoint} with a certificate from the CA that the token \
+                 names. Check the address, and check that the token belongs to this cluster. Cause"
             )
         })
 }

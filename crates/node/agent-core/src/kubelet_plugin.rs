@@ -1,5 +1,6 @@
 //! The gRPC client for kubelet plugins, which listen on Unix sockets: CSI drivers, DRA drivers and
-//! device plugins. The messages are those of `pluginregistration`, with its field numbers.
+//! device plugins. The message types mirror Kubernetes' `pluginregistration` API, including its
+//! field numbers.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -23,7 +24,7 @@ pub const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(30);
 pub enum Error {
     #[error("{}: {}", .0.display(), root_cause(.1))]
     Connect(PathBuf, #[source] tonic::transport::Error),
-    /// Formatted as grpc-go does.
+    /// An error from the plugin. The text has the same format as in grpc-go.
     #[error("rpc error: code = {:?} desc = {}", .0.code(), .0.message())]
     Rpc(#[from] tonic::Status),
     #[error("none of the driver's API versions is supported: {}", .0.join(", "))]

@@ -1,5 +1,6 @@
-//! What the parts of an agent share: facts about the node and its machine, the objects that are
-//! assigned to it, its API client, and the queue of its statuses and events.
+//! The code that all parts of a node's agent share: facts about the node and its machine, the
+//! objects that are assigned to the node, the API client, and the queue of outgoing statuses and
+//! events.
 //!
 //! The names of all crates of the agent start with `kontiki-agent`, so that the log filter
 //! `kontiki_agent` selects all of them.

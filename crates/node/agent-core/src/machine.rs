@@ -53,9 +53,10 @@ pub fn cpu_ns() -> u64 {
     busy.sum::<u64>().saturating_mul(TICK_NS)
 }
 
-/// Whether this process may protect processes from the kernel's OOM killer. If so, the container
-/// engine probably may too. Lowering an OOM score requires `CAP_SYS_RESOURCE`, which is often
-/// missing in containers and in some virtual machines. A missing capability is logged once.
+/// Whether this process may protect processes from the kernel's OOM killer. If it may, the
+/// container engine probably has that permission too. Lowering an OOM score requires
+/// `CAP_SYS_RESOURCE`, which is often missing in containers and in some virtual machines. A missing
+/// capability is logged once.
 pub fn may_protect_processes() -> bool {
     static MAY: LazyLock<bool> = LazyLock::new(|| {
         /// Number of the capability (`capability.h`).

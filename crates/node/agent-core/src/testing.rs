@@ -80,14 +80,14 @@ pub fn agent(node: NodeInfo, runtime: &Fake) -> TestAgent {
     }
 }
 
-/// An agent whose clock stands still.
+/// Creates a test agent with a fake runtime and a clock that does not advance.
 pub fn agent_in(data_dir: Option<PathBuf>) -> TestAgent {
     let clock: SharedClock = ManualClock::new(EPOCH_MS);
     let runtime = Fake::new(Arc::clone(&clock), exit_if_once);
     agent(node_info(clock, data_dir), &runtime)
 }
 
-/// The assignment of an object to the node.
+/// Builds the message with which the control plane sends an object to the node.
 pub fn change(resource: &str, ns: &str, name: &str, uid: &str, object: &Value) -> AssignmentChange {
     AssignmentChange {
         resource: resource.into(),
@@ -100,7 +100,8 @@ pub fn change(resource: &str, ns: &str, name: &str, uid: &str, object: &Value) -
 }
 
 impl ObjectCache {
-    /// Applies an assignment of whole objects.
+    /// Adds objects to the cache as if the control plane had sent them in full, rather than as
+    /// patches.
     pub fn apply(&self, complete: bool, objects: Vec<AssignmentChange>) -> ChangedResources {
         let changes = objects.into_iter().map(Change::from).collect();
         self.apply_assignment(

@@ -10,7 +10,8 @@ const FILE: &str = "cluster-id";
 pub enum ClusterIdStore {
     /// A file in this directory holds the id.
     Directory(PathBuf),
-    /// For hollow nodes: the id is held in memory, if it is known, and is never written.
+    /// For hollow (simulated) nodes: the id is held in memory, if it is known, and is never
+    /// written.
     Fixed(Option<String>),
 }
 

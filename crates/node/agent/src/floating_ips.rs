@@ -3,12 +3,13 @@
 //!
 //! ```text
 //!  chosen ─▶ run ── success ──▶ run again after 5 s, 30 s, and then every minute
-//!             ▲── back-off ── failure; several in a row make the node give way to another
+//!             ▲── back-off ── failure; after several in a row, another node is chosen
 //! ```
 //!
-//! The hook is repeated after a success, because a late request of the previous holder could take
-//! the address back. The previous holder kills its hook as soon as it learns of the move or loses
-//! its session, but a request may already be on its way to the provider.
+//! The hook is repeated after a success, because a delayed request from the node that had the
+//! address before could route the address back to that node. That node kills its hook as soon as it
+//! learns of the move or loses its connection to the control plane, but a request may already be on
+//! its way to the provider.
 
 mod hook;
 #[cfg(test)]
@@ -38,16 +39,17 @@ use crate::traffic::Traffic;
 
 /// How often the node checks which addresses it has been given.
 const POLL_PERIOD: Duration = Duration::from_millis(250);
-/// The pauses after the first two successful runs. Together they last longer than the hook of the
-/// previous holder can run.
+/// The pauses after the first two successful runs. Together they last longer than the hook can
+/// still run on the node that had the address before.
 const FIRST_REPEATS: [Duration; 2] = [Duration::from_secs(5), hook::TIMEOUT];
 const REPEAT_PERIOD: Duration = Duration::from_secs(60);
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 /// After this many failures in a row, the node reports its hook as failing, so that another node is
 /// chosen. This limit applies until the hook has routed the address for the first time.
 const MAX_FAILED_CLAIMS: u32 = 3;
-/// The limit once the address has been routed to this node. It is higher, because traffic still
-/// arrives, so a short outage of the provider's API should not move the address.
+/// The limit on failures in a row once the address has been routed to this node. It is higher than
+/// `MAX_FAILED_CLAIMS`, because the node still receives the traffic. A short outage of the
+/// provider's API should not move the address.
 const MAX_FAILED_REPEATS: u32 = 8;
 /// How long the hook is reported as failing after its last failure. During this time, the node is
 /// only chosen if no other node can hold the address.
@@ -100,8 +102,8 @@ pub fn start(
     let node = config.node_name.clone();
     let mut known = (None, BTreeSet::new());
     let given = move || {
-        // A node without a session acts as if it had no addresses, because it would not learn that
-        // another node has been chosen.
+        // A node that is disconnected from the control plane acts as if it had no addresses,
+        // because it would not learn that another node has been chosen.
         let settings = if traffic.is_assignment_current() {
             cache.json(NODE_SETTINGS, "", NAME)
         } else {
@@ -175,7 +177,10 @@ async fn follow(
 
 /// Runs the hook for an address until the task is aborted.
 async fn claim(address: IpAddr, run: RunHook, progress: watch::Sender<Progress>) {
-    tracing::info!(%address, "this node has been chosen for a floating IP; running the floating-ip-hook");
+    tracing::info!(
+        %address,
+        "running the floating-ip-hook, because this node has been chosen for a floating IP"
+    );
     let mut backoff = RETRY;
     let mut repeats = FIRST_REPEATS.into_iter();
     let mut n_failures = 0_u32;

@@ -10,12 +10,13 @@ use kontiki_network::Cidr;
 use parking_lot::Mutex;
 use tonic::transport::Channel;
 
-/// How many sessions share one connection. A server accepts 256 streams per connection, and the
-/// remaining streams are needed for token requests.
+/// How many sessions share one connection. A session is the long-lived stream between a node and a
+/// server. A server accepts 256 streams per connection, and the remaining streams are needed for
+/// token requests.
 pub const SESSIONS_PER_CONNECTION: usize = 200;
 
-/// The number of bits in a hollow node's number. It is limited by the number of available pod
-/// CIDRs.
+/// Each hollow node has a number, from which its address and pod CIDR are derived. The number has
+/// this many bits, because there are no more pod CIDRs available.
 const NODE_BITS: u32 = 20;
 const NODES_MASK: u32 = (1 << NODE_BITS) - 1;
 
@@ -41,8 +42,8 @@ pub struct SessionSlot {
 }
 
 impl Host {
-    /// The nodes of this host are named `NAME-INDEX`. `step` is the average time that their
-    /// containers take to start or stop.
+    /// Creates the shared state for nodes that are named `NAME-INDEX`. `step` is the average time
+    /// that their containers take to start or stop.
     pub fn new(cluster_id: String, name: String, step: Duration) -> Arc<Self> {
         Arc::new(Self { cluster_id, name, step, ..Self::default() })
     }

@@ -36,8 +36,8 @@ impl KeptLogs {
         Self { node, store: Arc::default() }
     }
 
-    /// Whether the logs of this pod should be stored. They are not needed if they are already
-    /// stored or have expired.
+    /// Whether the logs of this pod should be stored. Returns false if they are already stored or
+    /// have expired.
     pub async fn wants(&self, pod: &KeptPod) -> io::Result<bool> {
         let pod = pod.clone();
         self.with_store(move |store, node| Ok(store.wants(&pod, node.now_ms()))).await

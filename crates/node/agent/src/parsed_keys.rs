@@ -61,15 +61,16 @@ impl ParsedKeys {
     }
 }
 
-/// Fails if the node cannot serve traffic with the keys for its pod network and its proxy. This is
-/// separate from `ParsedKeys::new`, because a cleanup must work despite such a problem.
+/// Checks that the keys for the pod network and the proxy let the node serve traffic. This is
+/// separate from `ParsedKeys::new`, because cleaning up a node must work even if these keys are
+/// wrong.
 pub fn check_network_keys(config: &AgentConfig) -> Result<()> {
     pod_network::check(config)?;
     ingress::check(config)
 }
 
-/// Fails for any value that passes the preflight checks, but that an agent or the API server would
-/// refuse later.
+/// Rejects config values that the preflight checks would accept, but that the agent or the API
+/// server would refuse later.
 pub fn check_values(config: &AgentConfig) -> Result<()> {
     check_network_keys(config)?;
     for (key, value) in ParsedKeys::new(config)?.labels {

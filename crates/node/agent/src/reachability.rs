@@ -45,8 +45,8 @@ pub struct NetworkProbe {
 #[derive(Debug, thiserror::Error)]
 enum Error {
     #[error(
-        "pod {0} has the address that probes use. Delete the pod, so that its replacement gets \
-         another address."
+        "pod {0} has the IP address that the node needs to probe the pod network. Delete the pod, \
+         so that its replacement gets another address."
     )]
     AddressInUse(String),
     #[error(transparent)]

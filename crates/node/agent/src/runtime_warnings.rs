@@ -22,7 +22,8 @@ pub async fn record(warnings: Option<RuntimeWarnings>, events: Arc<EventRecorder
     }
 }
 
-/// Runs a task, and restarts it after each warning, because the runtime may have lost its images.
+/// Runs a task, and restarts it after each warning. A warning can mean that containerd's store was
+/// replaced, and that its images are gone.
 pub async fn restart_on_warning<F: Future<Output = ()>>(
     warnings: Option<RuntimeWarnings>,
     task: impl Fn() -> F,

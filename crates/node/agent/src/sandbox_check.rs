@@ -21,11 +21,12 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-/// How long checks must keep failing before a node that has worked becomes unready. Becoming
-/// unready takes the node's running pods out of service.
+/// How long checks must keep failing before a previously working node is marked as not ready. The
+/// delay is needed because that takes the node's running pods out of service.
 const FAILURE_GRACE: Duration = Duration::from_secs(30);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
-/// The pause after a successful check, which limits the work that failing pods cause.
+/// The pause after a successful check. Without it, a pod whose sandbox keeps failing would trigger
+/// checks all the time.
 const MIN_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -50,8 +51,8 @@ impl SandboxCheck {
         self.requested.notify_one();
     }
 
-    /// Whether this uid belongs to the test sandbox of the running check. That sandbox must not be
-    /// removed as an orphan.
+    /// Whether this uid belongs to the test sandbox of the running check. That sandbox has no Pod,
+    /// but must not be removed by the cleanup of unknown pods.
     pub fn is_checking(&self, pod_uid: &str) -> bool {
         self.current_uid.lock().as_deref() == Some(pod_uid)
     }
@@ -117,8 +118,8 @@ async fn check_until_passed(deps: &SandboxCheckDeps, grace: Duration) {
     }
 }
 
-/// Runs one test sandbox. The sandbox has the node's labels, so it is removed as an orphan if the
-/// check leaves it behind.
+/// Runs one test sandbox. The sandbox has the node's labels, so the cleanup of unknown pods removes
+/// it if the check leaves it behind.
 async fn check(deps: &SandboxCheckDeps) -> Result<(), RuntimeError> {
     let uid = format!("{:016x}", deps.node.random.bits());
     let mut spec = SandboxSpec::for_check(deps.runtime.capabilities(), &uid);

@@ -35,14 +35,15 @@ pub struct Setup {
     pub credential_sources: CredentialSources,
     /// The total resources of the node. If this is `None`, they are read from the machine.
     pub capacity: Option<Capacity>,
-    /// The kind Pod, which defaults and validates the manifests of static pods. The caller supplies
-    /// it, so that a change of a kind does not recompile the agent. `None` disables static pods.
+    /// The definition of the API kind Pod, which is used to default and validate the manifests of
+    /// static pods. The caller supplies it, so that the agent need not be recompiled when a kind's
+    /// code changes. `None` disables static pods.
     pub pod_kind: Option<&'static Kind>,
     /// How to start the traffic process, which serves DNS and the proxy. `None` starts no process.
     pub traffic: Option<Launcher>,
     /// The version of Kontiki that the node reports.
     pub version: String,
-    /// The state that the hollow nodes of this process share. `None` for a real node.
+    /// The state that the hollow (simulated) nodes of this process share. `None` for a real node.
     pub hollow_host: Option<Arc<Host>>,
 }
 

@@ -1,5 +1,6 @@
-//! Simulates the machine of a hollow node. Every operation succeeds at once without touching a file
-//! or a socket, because thousands of hollow nodes share one process.
+//! Simulates the machine of a hollow node, which is a fake node for scale tests. Every operation
+//! succeeds at once without touching a file or a socket, because thousands of hollow nodes share
+//! one process.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -50,8 +51,8 @@ impl Machine for Simulated {
         done(Ok(Vec::new()))
     }
 
-    /// Returns null instead of an empty list, which would mean that the directories of the node's
-    /// volumes are lost.
+    /// Returns null for the list of directories. An empty list would mean that the node has lost
+    /// the directories of its volumes.
     fn local_volumes<'a>(&'a self, _: &'a str) -> BoxFuture<'a, io::Result<Value>> {
         done(Ok(json!({"directories": null})))
     }

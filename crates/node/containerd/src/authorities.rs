@@ -20,8 +20,8 @@ const BUNDLES: [&str; 6] = [
 /// The directories that Go's `crypto/x509` also reads, unless `SSL_CERT_DIR` is set.
 const DIRECTORIES: &str = "/etc/ssl/certs:/etc/pki/tls/certs";
 
-/// The hashes of the files that a containerd with this environment trusts. Like containerd, this
-/// skips files that cannot be read.
+/// The hashes of the CA files that containerd trusts when it runs with these environment variables.
+/// Like containerd, this skips files that cannot be read.
 pub(crate) fn hashes(environment: &BTreeMap<String, OsString>) -> BTreeSet<String> {
     let variable = |name: &str| environment.get(name).filter(|it| !it.is_empty()).cloned();
     let mut files = match variable("SSL_CERT_FILE") {

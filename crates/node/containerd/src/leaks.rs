@@ -31,9 +31,10 @@ enum Leak {
     /// The bundle of a container whose shim has died, with its mounted root file system.
     Bundle(PathBuf),
     /// A container that has no bundle, with its cgroup and any processes. After the death of a
-    /// shim, containerd 2 only deletes the sandbox from the OCI runtime.
+    /// shim, containerd 2 deletes the sandbox from the OCI runtime, but not the other containers.
     Container { handler: &'static str, state: PathBuf },
-    /// A network namespace that containerd has created, but not yet recorded or connected.
+    /// A network namespace that was left behind before containerd had recorded it or connected it
+    /// to the network.
     NetworkNamespace(PathBuf),
 }
 
@@ -48,7 +49,8 @@ pub(crate) async fn remove_confirmed(containerd: &Containerd) {
     }
 }
 
-/// Deletes the containers that have no bundle, for a cleanup.
+/// Deletes the containers that have no bundle, without waiting for a second search. This is used
+/// when the node is cleaned up.
 pub(crate) async fn remove_containers(containerd: &Containerd) {
     for leak in containers(&containerd.paths) {
         remove_and_log(containerd, &leak).await;
@@ -116,7 +118,8 @@ fn unconnected_namespaces() -> Vec<PathBuf> {
             && getifaddrs()
                 .is_ok_and(|mut all| all.all(|it| !it.flags.contains(InterfaceFlags::IFF_UP)))
     };
-    // `setns` moves the calling thread, so that thread must not be used again.
+    // Use a temporary thread, because `setns` leaves the calling thread in another network
+    // namespace.
     let thread = std::thread::Builder::new().spawn(move || {
         found.retain(is_unconnected);
         found

@@ -1,8 +1,9 @@
-//! Rotates containerd's log, and searches it for crashes and warnings of the latest process.
+//! Rotates containerd's log, and searches it for the crashes and warnings of the most recently
+//! started containerd process.
 //!
 //! Log lines can include text from users, such as the name of an image. That text must not match a
-//! pattern here. containerd escapes quotes and newlines in it, so each pattern either contains a
-//! quote or is matched at the start of a line.
+//! pattern here. containerd escapes quotes and newlines in such text, so each pattern either
+//! contains a quote or is matched at the start of a line.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -33,10 +34,12 @@ impl Log {
         Ok(file)
     }
 
-    /// Copies and truncates the log, because containerd cannot reopen it.
+    /// Rotates the log if it is too large. The file is copied and truncated instead of renamed,
+    /// because containerd cannot reopen its log.
     pub fn rotate(&self) {
         if self.path.metadata().is_ok_and(|it| it.len() > MAX_LOG_BYTES) {
-            // On a full disk, the old lines are lost.
+            // If the copy fails, for example on a full disk, the log is still truncated and the old
+            // lines are lost.
             let _ = fs::copy(&self.path, self.path.with_added_extension("1"));
             match File::create(&self.path) {
                 Ok(_) => self.offset.store(0, Ordering::Relaxed),

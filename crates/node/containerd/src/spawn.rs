@@ -1,5 +1,5 @@
-//! Starts containerd with the process attributes of a fresh system service, however the agent was
-//! started.
+//! Starts containerd with the process attributes of a fresh system service, regardless of how the
+//! agent was started.
 //!
 //! Shims and containers inherit these attributes from containerd. An agent under `nohup` or `nice`
 //! would otherwise give every pod an ignored SIGHUP or a low priority. `std::process::Command`
@@ -25,7 +25,8 @@ use crate::paths;
 use crate::process::Process;
 
 const UNLIMITED: u64 = u64::MAX;
-/// The soft and hard limits. Containers get their limit of open files from their OCI spec.
+/// The soft and hard resource limits for containerd. The limit on open files is not listed, because
+/// containers get that limit from their OCI spec.
 const LIMITS: [(Resource, u64, u64); 14] = [
     (Resource::As, UNLIMITED, UNLIMITED),
     (Resource::Core, 0, UNLIMITED),
@@ -113,7 +114,8 @@ fn spawn_from_this_thread(
     let flags = PosixSpawnFlags::POSIX_SPAWN_SETPGROUP
         | PosixSpawnFlags::POSIX_SPAWN_SETSIGDEF
         | PosixSpawnFlags::POSIX_SPAWN_SETSIGMASK;
-    // Returning to the default scheduling policy can need `CAP_SYS_NICE`.
+    // Returning to the default scheduling policy can need `CAP_SYS_NICE`. If it fails, spawn the
+    // process with the inherited policy.
     let default_policy = PosixSpawnFlags::from_bits_retain(libc::POSIX_SPAWN_SETSCHEDULER);
     let pid = run(flags | default_policy).or_else(|_| run(flags))?;
     Pid::from_raw(pid.as_raw()).ok_or_else(|| io::Error::other("no process was created"))
@@ -128,7 +130,8 @@ fn reset_limits(pid: Pid) {
             let limit = Rlimit { current: Some(soft.min(hard)), maximum: Some(hard) };
             prlimit(Some(pid), resource, limit)
         };
-        // Raising a hard limit needs `CAP_SYS_RESOURCE`.
+        // Raising a hard limit needs `CAP_SYS_RESOURCE`. If it fails, keep the inherited hard
+        // limit.
         if let Err(error) = set(hard.max(inherited)).or_else(|_| set(inherited)) {
             tracing::debug!(%error, ?resource, "failed to reset a limit of containerd");
         }

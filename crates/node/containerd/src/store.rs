@@ -16,8 +16,8 @@ use crate::paths::{self, Paths};
 const SNAPSHOTS: &str = "io.containerd.snapshotter.v1.overlayfs/snapshots";
 const METADATA: &str = "io.containerd.metadata.v1.bolt/meta.db";
 const DATABASES: [&str; 2] = [METADATA, "io.containerd.snapshotter.v1.overlayfs/metadata.db"];
-/// The directory of the last damaged store. It is inside `root/`, because `root/` may be a separate
-/// disk.
+/// The directory into which a damaged store is moved. Only the latest one is kept. It is inside
+/// `root/`, because `root/` may be a separate disk.
 const DAMAGED: &str = "damaged";
 /// The name of `DAMAGED` while the store is being moved into it.
 const INCOMPLETE: &str = "damaged.new";
@@ -28,7 +28,7 @@ const MAX_SEARCHED_BYTES: u64 = 256 << 20;
 /// A bbolt database begins with two header pages, of one of these sizes.
 const PAGE_SIZES: [u64; 3] = [4 << 10, 16 << 10, 64 << 10];
 
-/// Fails for the file systems that can never hold the writable layer of an overlay mount.
+/// Fails if the store is on a file system that cannot hold the writable layer of an overlay mount.
 pub(crate) fn check_file_system(paths: &Paths) -> Result<(), Error> {
     let kind = match statfs(&paths.root()).or_else(|_| statfs(&paths.directory)) {
         Ok(found) if found.filesystem_type() == OVERLAYFS_SUPER_MAGIC => "overlayfs",
@@ -52,7 +52,8 @@ pub(crate) fn find_damage(paths: &Paths) -> Option<String> {
         let problem = match path.metadata().map(|it| it.len()) {
             Err(error) if error.kind() == ErrorKind::NotFound && has_snapshots => "is missing",
             Ok(0) if has_snapshots => "is empty",
-            // An I/O error may be temporary, and says nothing about the contents.
+            // An I/O error does not count as damage. It may be temporary, and says nothing about
+            // the file's contents.
             Ok(1..) if has_valid_header(&path).is_ok_and(|it| !it) => "has no valid header",
             _ => return None,
         };
@@ -132,8 +133,9 @@ pub(crate) fn is_full(paths: &Paths) -> bool {
     has_less_than(paths, RESERVE_BYTES)
 }
 
-/// Frees the reserved disk space. When containerd starts, it rewrites the status file of each
-/// container, and forgets the container if that write fails.
+/// Frees the reserved disk space, so that containerd can start safely on a full disk. At startup,
+/// containerd rewrites the status file of each container, and forgets the container if that write
+/// fails.
 pub(crate) fn release_reserve(paths: &Paths) -> Result<(), Error> {
     paths::remove(&paths.root().join(RESERVE))
 }

@@ -1,8 +1,8 @@
 //! Keeps floating IPs on the loopback interface, so that the machine accepts their packets.
 //!
-//! Every node with a `floating-ip-hook` does this, not only the current holder. The provider
-//! decides where the packets go, so any machine that gets them during or after a move can serve
-//! them.
+//! Every node with a `floating-ip-hook` does this, not only the node to which the address is
+//! currently routed. The provider decides where the packets go, so any machine that gets them
+//! during or after a move can serve them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -22,14 +22,14 @@ const LIFETIME: Duration = Duration::from_secs(60);
 const RENEWAL_PERIOD: Duration = Duration::from_secs(10);
 
 pub(crate) struct FloatingIps {
-    /// Marks the addresses as held by a node, so that no agent mistakes them for the machine's own
-    /// addresses.
+    /// A tag that is attached to each added address. It keeps agents from mistaking a floating IP
+    /// for one of the machine's own addresses.
     owner: Owner,
     wanted: BTreeSet<IpAddr>,
     added: BTreeSet<IpAddr>,
     /// `None` if a renewal is due at once.
     renewed_at: Option<Instant>,
-    /// Why addresses could not be added, as sentences.
+    /// An error message for each address that could not be added.
     pub problems: BTreeMap<IpAddr, String>,
 }
 

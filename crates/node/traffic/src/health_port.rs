@@ -1,8 +1,8 @@
 //! Answers the health checks of load balancers, like kube-proxy on port 10256.
 //!
 //! `/livez` says whether the node forwards the traffic of Services. `/healthz` says whether the
-//! node should also get new connections. The traffic process owns the port, so it keeps answering
-//! while the agent is down.
+//! node should also get new connections. The port is served by the traffic process, which is
+//! separate from the node's agent. Checks are therefore answered even while the agent is down.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -134,7 +134,8 @@ async fn serve(listener: TcpListener, health: watch::Receiver<Health>) {
 }
 
 async fn serve_connection(mut stream: TcpStream, health: watch::Receiver<Health>) {
-    // Some balancers send a PROXY protocol header with their checks too. Its address is not used.
+    // Some balancers send a PROXY protocol header with their checks too. The address in the header
+    // is ignored.
     if proxy_protocol::read_header(&mut stream, CONNECTION_TIMEOUT).await.is_err() {
         return;
     }

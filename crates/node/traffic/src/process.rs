@@ -117,7 +117,9 @@ impl Process {
     fn new(greeting: Greeting, phase: watch::Sender<Phase>) -> io::Result<Self> {
         let Greeting { hello, options, sockets } = greeting;
         if hello.version != VERSION {
-            return Err(io::Error::other("the agent has another version than the traffic process"));
+            return Err(io::Error::other(
+                "the agent and the traffic process have different versions",
+            ));
         }
         let options: Options = serde_json::from_slice(&options)?;
         let tasks = TaskTracker::new();
@@ -152,7 +154,10 @@ impl Process {
         if hello.restores
             && let Some((update, dns)) = process.state_file.load()
         {
-            tracing::info!("serving the saved state until the agent has its assignment");
+            tracing::info!(
+                "serving the saved state until the agent has received the current state from the \
+                 control plane"
+            );
             process.dns.last_address = dns;
             process.apply(update);
         }

@@ -148,7 +148,7 @@ impl Supervisor {
             loop {
                 let started = Instant::now();
                 let Err(error) = self.supervise().await;
-                tracing::warn!(%error, "lost the traffic process. Starting it again.");
+                tracing::warn!(%error, "lost contact with the traffic process; starting it again");
                 self.reap();
                 if started.elapsed() >= STABLE_PERIOD && error.kind() != ErrorKind::TimedOut {
                     backoff = RESTART;

@@ -1,4 +1,4 @@
-//! A temporary node on which tests can run traffic processes.
+//! A temporary node on which tests can run the traffic process, which serves DNS and the proxy.
 
 use kontiki_base::random::{Random as _, SystemRandom};
 use tempfile::TempDir;
@@ -7,7 +7,8 @@ use super::*;
 use crate::directory::Directory;
 use crate::state_file::KeyFile;
 
-/// The data directory and the options of a node. Its processes end when it is dropped.
+/// The data directory and the options of a node. Dropping this value ends the node's traffic
+/// processes.
 pub(crate) struct TestNode {
     pub options: Options,
     _data_dir: TempDir,

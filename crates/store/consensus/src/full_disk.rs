@@ -15,16 +15,18 @@ const RESERVE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Whether a leader whose disk is nearly full accepts a proposal.
 ///
-/// A user's deletion only completes if nodes can report that pods have ended, and controllers can
-/// release volumes and remove finalizers.
+/// Users may only delete. Nodes and controllers may do more, because a deletion only completes if
+/// nodes can report that pods have ended, and controllers can release volumes and remove
+/// finalizers.
 pub(crate) fn accepts(proposal: &Proposal, lane: Lane, snapshot: &Snapshot) -> bool {
     let ops = &proposal.ops;
     let deletes = ops.iter().any(|op| is_deletion(op, snapshot));
     let creates = ops.iter().any(|op| matches!(op, Op::Create { .. }));
     match lane {
         Lane::System => true,
-        // A fenced proposal comes from one of the leader's own tasks. Controllers bundle unrelated
-        // writes, so a bundle with a deletion is accepted even if it also creates an object.
+        // A proposal with a `fence` is only valid in one Raft term, and comes from one of the
+        // leader's own tasks, such as a controller. Controllers batch unrelated writes, so a batch
+        // with a deletion is accepted even if it also creates an object.
         Lane::User if proposal.fence.is_some() => {
             deletes || !creates || ops.iter().any(|op| op.key().resource == PERSISTENT_VOLUMES)
         }

@@ -1,18 +1,19 @@
-//! Keeps a replica whose disk was restored to an older state from electing a leader that lacks
-//! committed entries.
+//! Protects elections when a replica's disk has been restored to an older state. Such a replica
+//! could otherwise help to elect a leader that lacks committed entries.
 //!
 //! In Raft, a voter refuses a candidate whose log is behind the voter's log. That rule fails once
 //! the voter's log has lost entries, and a replica cannot detect such a loss from its disk. So a
 //! replica also compares each candidate, including itself, with what the other replicas report:
 //!
-//! - A candidate must have the newest entry that is known to be committed. Raft would not elect any
-//!   other candidate, so this rule always applies.
+//! - A candidate must have the newest entry that is known to be committed. This rule always
+//!   applies, because a healthy Raft cluster would reject any other candidate too.
 //! - After a start, and until a leader is established, a candidate must not be behind any voter
 //!   that answers. That voter may hold committed entries without knowing that they are committed.
 //!
 //! `docs/design/consensus.md` lists what this cannot guarantee.
 //!
-//! Not here: catching up (openraft does that), and empty disks (`membership::replica_ids`).
+//! This module does not restore the lost entries. openraft does that. Replicas with an empty disk
+//! are handled in `membership::replica_ids`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -40,8 +41,9 @@ const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 /// round never ends if the replica stops meanwhile.
 const FIRST_ROUND_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_PAUSE: Duration = Duration::from_millis(100);
-/// How long a quorum waits for the voter with the newest log to win an election. That voter may
-/// never win, for example because it has been removed or can only receive connections.
+/// How long this replica waits for the voter with the newest log to win an election, counted from
+/// when a quorum answers. The wait is limited because that voter may never win, for example if it
+/// has been removed or can only receive connections.
 const MAX_WAIT_FOR_NEWEST: Duration = Duration::from_secs(10);
 
 /// The position of a replica's log. It is sent between replicas, so do not change the fields.
@@ -65,7 +67,8 @@ enum Poll {
 pub(crate) struct RequiredLog {
     /// The newest entry that another replica has reported as committed.
     committed: Mutex<Option<LogId>>,
-    /// Whether a leader has announced a commit of its own term, which covers all earlier commits.
+    /// Whether a leader has announced that an entry of its own term is committed. That implies that
+    /// the leader has all entries that were committed earlier.
     has_established_leader: AtomicBool,
     has_reported_loss: AtomicBool,
     poll: watch::Sender<Poll>,
@@ -81,7 +84,8 @@ impl RequiredLog {
         }
     }
 
-    /// Records the commit that a leader announces, whether or not this replica has the entry.
+    /// Records the committed log position that a leader announces, whether or not this replica has
+    /// that entry.
     pub(crate) fn observe(&self, request: &AppendEntriesRequest<TypeConfig>) {
         let committed = request.leader_commit.as_ref().map(types::stored_id);
         self.record_commit(committed);
@@ -128,15 +132,17 @@ pub(crate) fn serve(replica: &Arc<Replica>) {
     });
 }
 
-/// Asks the other voters for their positions, from the start until a leader is established.
+/// Repeatedly asks the other voters for their log positions, from this replica's start until a
+/// leader is established.
 pub(crate) async fn poll_voters(replica: Arc<Replica>) {
     let required = &replica.required_log;
-    // Raft publishes the stored membership before it answers its first request.
+    // Wait for Raft to answer a request. By then it has published the stored membership, which
+    // names the voters to ask.
     let is_running = replica.raft.with_raft_state(|_| ()).await.is_ok();
-    // When a quorum began to answer without interruption.
+    // The time since which a quorum has answered in every round.
     let mut quorum_since = None;
-    // A replica without entries need not ask. It is either new, or `replica_ids` keeps it out of
-    // the cluster.
+    // A replica with an empty log does not need to ask. Either it is new, or it has lost its disk
+    // and `replica_ids` keeps it out of the cluster.
     let mut should_ask = is_running && !replica.is_new();
     while should_ask {
         let mut answered = vec![replica.config.replica_id];

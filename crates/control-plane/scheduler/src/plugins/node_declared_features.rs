@@ -1,4 +1,4 @@
-//! Filters nodes that do not declare the features that the pod needs.
+//! Filters out the nodes that do not declare all features that the pod needs.
 
 use kontiki_declared_features::{declared_by, missing, required_to_run};
 
@@ -18,8 +18,9 @@ impl Plugin for NodeDeclaredFeatures {
         "NodeDeclaredFeatures"
     }
 
-    /// The result only depends on the Node, but it must not be cached. The cache is keyed by the
-    /// pod's signature, and the digests of stored pods do not cover restart rules.
+    /// Returns `Scope::Cluster` to turn off the caching of this filter's results. Pods with the
+    /// same signature share cached results. Such pods may still need different features: signatures
+    /// are looked up by a digest of the stored pod, and that digest does not cover restart rules.
     fn scope(&self) -> Scope {
         Scope::Cluster
     }

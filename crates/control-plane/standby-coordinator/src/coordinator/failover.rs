@@ -1,5 +1,9 @@
-//! Automatic failover. Decides when the owner of a volume is fenced, which means that its pods
-//! depend on a lease from the standby, and when the standby is promoted without a command.
+//! Automatic failover of a volume from the owner, which is the copy that pods use, to the standby
+//! copy.
+//!
+//! Failover is only safe if the owner is fenced: its pods lose their network unless the standby
+//! keeps renewing the owner's lease. This module decides when fencing is turned on, and when the
+//! standby is promoted to owner.
 
 use kontiki_volume_copies::standby::protocol::{LEASE_DURATION, Report};
 use kontiki_volume_copies::standby::{Fencing, Record};
@@ -12,8 +16,8 @@ fn lag_ms(standby: &Report) -> Option<u64> {
     Some(standby.last_grant_unix_ms.saturating_sub(standby.newest()?.unix_ms))
 }
 
-/// Whether the standby is recent enough to be promoted. A claim that enables automatic failover
-/// accepts losing writes up to its maximum age, and no more.
+/// Whether the standby is recent enough to be promoted. The policy of the PersistentVolumeClaim
+/// sets a maximum age for the standby's data, which limits the writes that a failover may lose.
 fn is_recent(situation: &Situation, standby: &Report) -> bool {
     lag_ms(standby).is_some_and(|lag_ms| lag_ms <= situation.policy.max_age_s * 1000)
 }
@@ -29,9 +33,9 @@ pub(super) fn may_promote(situation: &Situation, standby: &Report) -> bool {
         && is_recent(situation, standby)
 }
 
-/// If the standby should be promoted now, returns the longest period whose writes are lost, in
-/// milliseconds. This includes a whole lease, because an owner that was only cut off has served the
-/// clients on its side of the partition until its lease ended.
+/// Returns `None` unless the standby should be promoted now. Otherwise, returns how many
+/// milliseconds of writes are lost at most. That time includes the full duration of a lease,
+/// because an owner behind a network partition keeps accepting writes until its lease ends.
 pub(super) fn loss_if_promoted(situation: &Situation, reports: &Reports) -> Option<u64> {
     let standby = reports.healthy_standby().filter(|it| it.is_revoked && reports.owner.is_err())?;
     may_promote(situation, standby).then_some(lag_ms(standby)? + LEASE_DURATION.as_secs() * 1000)
@@ -49,7 +53,7 @@ pub(super) fn update_fencing(situation: &Situation, reports: &Reports, next: &mu
         return;
     }
     // The state changes only when the owner responds. Fencing must stay on while the owner is
-    // silent, because that is the case that it exists for.
+    // silent, because a failover may be needed.
     if let Ok(owner) = &reports.owner {
         next.fencing = match (situation.record.fencing, owner.is_fenced) {
             (Fencing::Off, _) | (Fencing::Requested, false) => Fencing::Requested,
@@ -58,7 +62,10 @@ pub(super) fn update_fencing(situation: &Situation, reports: &Reports, next: &mu
     }
     let problem = if next.fencing != Fencing::Armed {
         let earlier = situation.record.promotion_problem.as_deref();
-        earlier.or(Some("the volume's node has not confirmed that its pods are fenced"))
+        earlier.or(Some(
+            "the volume's node has not confirmed that it will cut off the pods' network during a \
+             failover",
+        ))
     } else if !situation.standby_can_take_pods() {
         Some("the standby's node cannot take the claim's pods")
     } else if !reports.healthy_standby().is_some_and(|it| is_recent(situation, it)) {
@@ -84,7 +91,8 @@ fn reason_against_fencing(situation: &Situation, reports: &Reports) -> Option<St
         return Some("the volume has no standby".to_owned());
     };
     let owner = reports.owner.as_ref().ok()?;
-    let unreachable =
-        || format!("the volume's node gets no lease from its standby at {address} (UDP)");
+    let unreachable = || {
+        format!("the volume's node cannot get a lease from the standby's node at {address} (UDP)")
+    };
     owner.fence_error.clone().or_else(|| (!owner.has_lease).then(unreachable))
 }

@@ -1,4 +1,5 @@
-//! Chooses, updates, replaces and deletes the standby copy.
+//! Manages the standby copy of a volume: chooses its node, sends it snapshots of the owner (the
+//! copy that pods use), replaces it if it fails, and deletes it with the volume.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,12 +25,14 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// How many nodes are asked in one search.
 const MAX_PROBED_NODES: usize = 16;
 const MAX_FAILED_NODES: usize = 1024;
-/// The most replaced copies that the record lists. Beyond this number, the oldest become orphans.
+/// How many former standbys the volume's record tracks for later deletion. If there are more, the
+/// oldest are forgotten and stay on their nodes.
 const MAX_REPLACED: usize = 8;
 
 pub(super) type Transfer = AbortOnDropHandle<Result<(), TransferError>>;
 
-/// Consecutive failures of transfers, or of orders to the standby.
+/// A series of consecutive failures, either of snapshot transfers or of orders (the requests that
+/// tell the standby its desired state).
 pub(super) struct Failures {
     since: Instant,
     /// The time from the first failure to the last. An attempt that is still running does not
@@ -50,7 +53,8 @@ impl Failures {
 }
 
 impl Coordinator {
-    /// Waits for `limit`, a change, or the end of the transfer.
+    /// Waits until the cluster's state changes or the running transfer ends, but no longer than
+    /// `limit`. If the transfer has ended, records its result.
     pub(super) async fn pause(&mut self, limit: Duration) {
         let outcome = tokio::select! {
             biased;
@@ -68,8 +72,8 @@ impl Coordinator {
         reports: &Reports,
         next: &mut Record,
     ) {
-        // Leave the standby alone while the owner is unhealthy, because it may be the only copy
-        // left.
+        // Leave the standby alone while the owner is unhealthy, because the standby may be the only
+        // copy left.
         let Some(owner) = reports.healthy_owner() else {
             let error = reports
                 .owner
@@ -79,8 +83,8 @@ impl Coordinator {
             return;
         };
         // A volume that was restored from a backup numbers its snapshots from the start again.
-        // Former standbys may then have newer files, so they are kept as orphans instead of being
-        // deleted.
+        // Former standbys may then have newer files than the owner. Drop them from the record, so
+        // that they are never deleted automatically.
         next.replaced.retain(|it| it.last_number <= owner.last_number);
         let mut problem = None;
         let mut order_error = None;
@@ -136,7 +140,8 @@ impl Coordinator {
         let pause = match &self.failed_transfers {
             Some(_) => RETRY_DELAY,
             None if owner.is_sealed && owner.newest() != standby.newest() => Duration::ZERO,
-            // The rest of the maximum age is left for the transfer itself.
+            // Start after half of the standby's maximum age, which leaves the other half for the
+            // transfer itself.
             None => Duration::from_secs(situation.policy.max_age_s) / 2,
         };
         let is_due = self.last_transfer.is_none_or(|last| last.elapsed() >= pause);
@@ -178,7 +183,8 @@ impl Coordinator {
         nodes.truncate(MAX_PROBED_NODES);
         let probes =
             nodes.iter().map(|node| in_time(self.cluster.probe(node, situation.size_bytes)));
-        let mut reason = "no other ready node suits the claim's pods".to_owned();
+        let mut reason =
+            "there is no other ready node on which the claim's pods can run".to_owned();
         for (node, outcome) in nodes.iter().zip(join_all(probes).await) {
             match outcome {
                 Ok(()) => return Ok(node.clone()),
@@ -194,8 +200,8 @@ impl Coordinator {
         Err(reason)
     }
 
-    /// Moves nodes to the end of the next search, so that every node of a large cluster is tried
-    /// eventually.
+    /// Records that these nodes have failed. The next search tries them last, so that every node of
+    /// a large cluster is tried eventually.
     fn remember_failed(&mut self, nodes: impl IntoIterator<Item = String>) {
         self.failed_nodes.extend(nodes);
         self.failed_nodes.drain(..self.failed_nodes.len().saturating_sub(MAX_FAILED_NODES));
@@ -214,7 +220,7 @@ impl Coordinator {
     }
 
     /// Deletes the standbys of a volume that is being deleted. The owner's copy is only deleted
-    /// afterwards. Copies on nodes that are down become orphans.
+    /// afterwards. Copies on nodes that are down are left behind.
     pub(super) async fn delete_copies(&mut self, situation: &Situation) -> Result<()> {
         self.transfer = None;
         for location in situation
@@ -233,7 +239,7 @@ fn replace(record: &mut Record, standby: Option<Location>, last_number: u64) {
     let old = std::mem::replace(&mut record.standby, standby);
     record.replaced.extend(old.map(|location| ReplacedCopy { location, last_number }));
     record.replaced.drain(..record.replaced.len().saturating_sub(MAX_REPLACED));
-    // Turn fencing off, because the new standby does not know the leases that the old standby has
-    // granted.
+    // Turn off fencing, which makes the owner depend on a lease from the standby. The new standby
+    // does not know about the leases that the old standby has granted.
     record.fencing = Fencing::Off;
 }

@@ -1,5 +1,5 @@
-//! Simulates one run of a node's agent. It has real volume copies on simulated disks, and a worker
-//! that runs the pod.
+//! Simulates a node's agent from its start until it is killed. The agent runs the real `VolumeCopy`
+//! code on simulated disks, and has a worker that starts and stops the pod.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -35,7 +35,7 @@ impl Agent {
             loop {
                 sleep(Duration::from_secs(1)).await;
                 worker.proceed().await;
-                // The next round tries again.
+                // An error is ignored, because the next iteration tries again.
                 let _ = worker.reconcile_pod().await;
             }
         });
@@ -53,7 +53,7 @@ impl Agent {
         self.copies.lock().get(handle).cloned().context("no such copy")
     }
 
-    /// Waits while the agent is frozen, and for ever once it has been killed.
+    /// Waits for as long as the agent is frozen. Never returns if the agent has been killed.
     pub async fn proceed(&self) {
         while self.simulation.world().has(self.node, &[Fault::AgentFrozen]) {
             sleep(Duration::from_secs(1)).await;
@@ -82,7 +82,7 @@ impl Agent {
         }) {
             return Ok(());
         }
-        // The assignment may be outdated by the time that it is carried out.
+        // Simulate a delay, during which the pod may be assigned to another node.
         self.simulation.delay().await;
         self.proceed().await;
         self.with_pod(Option::take);

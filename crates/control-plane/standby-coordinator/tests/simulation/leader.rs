@@ -1,4 +1,5 @@
-//! Simulates a leader: its view of the cluster, and its connections to the agents.
+//! Simulates the control plane's leader, which runs the coordinator of a standby volume. It
+//! provides the coordinator's view of the cluster, and the connections to the nodes' agents.
 
 use std::future::pending;
 use std::sync::{Arc, OnceLock};
@@ -17,16 +18,17 @@ use tokio::time::{sleep, timeout};
 use crate::agent::Agent;
 use crate::world::{Disk, Fault, N_NODES, Simulation, World, node_of};
 
-/// The grace period of nodes. It is shorter than in a real cluster, so that only the lease protects
-/// a silent owner.
+/// How long a node may be silent before it counts as down. This is shorter than in a real cluster,
+/// so that only the lease prevents an early failover away from a silent node.
 const GRACE_MS: u64 = 3000;
-/// The most writes that a promotion may lose. There is one write per second, for the maximum age
-/// plus one lease.
+/// How many writes a failover may lose. The test writes one row per second, so this is the
+/// standby's maximum age plus the duration of a lease, in seconds.
 const MAX_LOST_ROWS: usize = 105;
 
 pub struct Leader {
     simulation: Simulation,
-    /// The last situation of a leader that has been deposed.
+    /// The view of the cluster at the time when this leader was replaced. A replaced leader keeps
+    /// acting on that view.
     outdated: OnceLock<Situation>,
 }
 

@@ -1,5 +1,8 @@
-//! Runs the real coordinator and the nodes' real `VolumeCopy` in virtual time, with simulated
-//! disks, kernels, links and Raft. `KONTIKI_STANDBY_HISTORIES` sets the number of random histories.
+//! Simulation tests of standby volumes. They run the real coordinator and the nodes' real
+//! `VolumeCopy` in virtual time, with simulated disks, kernels, links and Raft.
+//!
+//! A history is one run with a sequence of faults. `KONTIKI_STANDBY_HISTORIES` sets the number of
+//! random histories.
 
 #![allow(clippy::unwrap_used)]
 
@@ -11,7 +14,8 @@ use kontiki_volume_copies::standby::{Fencing, SwitchCause};
 
 use self::world::{Disk, Fault, N_NODES, Rows, Simulation};
 
-/// Runs a history that begins with a running pod and a fenced owner.
+/// Starts a simulation, waits until the pod runs and automatic failover is armed, and then runs
+/// `history`.
 fn simulate<T>(seed: u64, history: impl AsyncFnOnce(&Simulation) -> T) -> T {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
@@ -36,7 +40,8 @@ fn no_history_has_two_writers_or_replaces_newer_data() {
                 let other = simulation.below(N_NODES);
                 let node = if simulation.below(2) == 0 { owner } else { other };
                 let fault = Fault::ALL[simulation.below(Fault::ALL.len())];
-                // Most faults end at about the time at which a lease does.
+                // Most faults last about as long as the lease that guards a failover, so that the
+                // end of the fault races with the failover.
                 let seconds = [5, 45, 50, 55, 100, 400][simulation.below(6)] + simulation.below(10);
                 simulation.inject(node, fault, seconds);
                 simulation.run(simulation.below(100)).await;

@@ -1,5 +1,6 @@
-//! The simulated world: machines, their faults, and the pods of a database. It checks the
-//! invariants every second.
+//! The simulated world: machines, their faults, and the pods of a database. The database has a
+//! volume with an owner, which is the copy in use, and a standby copy. Every second, the simulation
+//! checks that only the owner is written, and that it has lost no more writes than allowed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ pub type Rows = Vec<u64>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     PowerCut,
-    /// The node's pod keeps running during these faults of the agent.
+    /// The node's pod keeps running while the agent is killed or frozen.
     AgentKilled,
     AgentFrozen,
     Isolated,
@@ -91,10 +92,10 @@ pub struct World {
     pub record: Record,
     /// The node to which the pod is bound.
     pub bound_to: Option<usize>,
-    /// The writes that clients have seen, except for those that promotions have lost.
+    /// The writes that clients have seen, except for those that were lost in a failover.
     pub rows: Rows,
     /// How many of `rows` the next writer must have. It must have all of them, except after a
-    /// promotion.
+    /// failover.
     pub n_safe_rows: usize,
     pub switches: Vec<SwitchCause>,
     pub down_s: u64,
@@ -173,8 +174,8 @@ impl Simulation {
         node_of(self.world().record.standby.as_ref().unwrap())
     }
 
-    /// Waits for as long as a message or a write takes. A few of these delays are longer than a
-    /// lease.
+    /// Simulates the latency of a message or a write. With `has_late_messages`, a few of these
+    /// delays outlast the lease that the standby grants to the owner.
     pub async fn delay(&self) {
         let is_late = self.world().has_late_messages && self.below(100) == 0;
         sleep(Duration::from_millis(self.random.below(if is_late { 70_000 } else { 100 }))).await;
@@ -204,7 +205,8 @@ impl Simulation {
         }
     }
 
-    /// Waits until all faults have ended, and the database is running and protected again.
+    /// Waits until all faults have ended, and the database is running with automatic failover armed
+    /// again.
     pub async fn settle(&self) {
         for _ in 0..200 {
             self.run(10).await;
@@ -252,7 +254,8 @@ impl Simulation {
         }
     }
 
-    /// Lets each pod write that is not fenced off, because clients may be on its side of a
+    /// Makes every running pod write a row, unless an expired lease has cut off the pod's network.
+    /// A pod behind a network partition writes too, because clients may be on the same side of the
     /// partition.
     fn write(&self) {
         let world = &mut *self.world();

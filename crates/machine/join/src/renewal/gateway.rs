@@ -39,7 +39,9 @@ impl GatewayRepair {
             match request_hosts(cert_files, signer, &hosts).await {
                 Ok(()) => self.requested_hosts = hosts,
                 // The renewal that follows reports the same cause.
-                Err(error) => tracing::debug!("failed to request new hosts: {error:#}"),
+                Err(error) => {
+                    tracing::debug!("failed to request a certificate for the new hosts: {error:#}")
+                }
             }
         }
     }

@@ -17,9 +17,11 @@ use super::PodExt as _;
 /// Why a pod's options cannot be parsed or applied.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
-    #[error("invalid annotation {POD_ANNOTATION}, or this agent is too old for it: {0}")]
+    #[error("invalid annotation {POD_ANNOTATION}, or the annotation needs a newer agent: {0}")]
     Syntax(#[source] Arc<serde_json::Error>),
-    #[error("invalid annotation {LIFECYCLE_ANNOTATION}, or this agent is too old for it: {0}")]
+    #[error(
+        "invalid annotation {LIFECYCLE_ANNOTATION}, or the annotation needs a newer agent: {0}"
+    )]
     Lifecycle(Arc<serde_json::Error>),
     #[error("annotation {POD_ANNOTATION}: {0:?} is not a valid name or address")]
     Name(String),
@@ -31,7 +33,7 @@ pub enum Error {
     Device(String),
 }
 
-/// The options of one version of a pod.
+/// The options of a pod, as parsed from one version of the Pod object.
 ///
 /// Most methods treat an invalid annotation as absent. [`Self::container`] returns the error
 /// instead, which prevents all containers of the pod from being created.
@@ -60,7 +62,7 @@ impl ParsedOptions {
         self.pod.as_deref()
     }
 
-    /// The name of the pod's own Service.
+    /// The name of the Service that the pod belongs to.
     pub fn service(&self) -> Option<&str> {
         self.pod()?.service.as_deref()
     }

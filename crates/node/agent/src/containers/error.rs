@@ -66,8 +66,8 @@ pub enum Error {
     )]
     InvalidUser { user: String, container: String },
     #[error(
-        "the AppArmor profile {0:?} confines nothing. Use the type Unconfined instead of \
-         Localhost."
+        "the AppArmor profile {0:?} does not restrict the container. Use the type Unconfined \
+         instead of Localhost."
     )]
     UnconfinedAppArmor(String),
     #[error("cannot load seccomp profile {0:?}: {1}")]

@@ -1,5 +1,5 @@
 //! Provides the parts of a container's spec that depend on files of the node: mounts, devices, and
-//! variables from files. This is a trait, so that hollow nodes can simulate it.
+//! variables from files. This is a trait, so that simulated nodes can replace it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

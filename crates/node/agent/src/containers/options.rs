@@ -107,7 +107,8 @@ pub fn capped_ulimits(spec: &ContainerSpec, granted: &BTreeMap<String, (i64, i64
             number => number.to_string(),
         };
         Some(format!(
-            "the ulimit {name} is {limit} instead of {wanted}, because this node allows no more without the capability SYS_RESOURCE"
+            "the ulimit {name} is {limit} instead of {wanted}, because a higher limit needs the \
+             capability SYS_RESOURCE on this node"
         ))
     });
     messages.collect()
@@ -128,8 +129,9 @@ pub fn unmounted_volume_warnings(
     let is_unmounted = |path: &&String| !mounted.contains(Path::new(path));
     let message = |path| {
         format!(
-            "the files in {path}, a VOLUME of the image, are lost when the container is replaced, \
-             as in an update. To keep the files, add that path to `volumes`."
+            "the image declares {path} as a VOLUME, but nothing is mounted there. The files in it \
+             are lost when the container is replaced, for example by an update. To keep the files, \
+             add that path to `volumes`."
         )
     };
     image.volumes.iter().filter(is_unmounted).map(message).collect()

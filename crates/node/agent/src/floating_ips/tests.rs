@@ -1,4 +1,5 @@
-//! Tests the schedule of the hook on a paused clock, and single runs of real programs.
+//! Tests the floating-IP hook. Tests of when the hook runs use a paused clock. Tests of a single
+//! run start real programs.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -94,9 +95,9 @@ fn node_is_only_given_addresses_of_the_setting() {
     assert_eq!(given_to("n1", Some(&settings.to_string().into())), BTreeSet::from([ADDRESS]));
 }
 
-/// Writes an executable script. A separate process writes the file, because a concurrent fork could
-/// inherit a file descriptor of the test process. The kernel refuses to run a file that is open for
-/// writing.
+/// Writes an executable script. The kernel refuses to run a file that is open for writing. If the
+/// test process opened the file itself, a concurrent fork could inherit the descriptor and keep the
+/// file open, so a separate process writes it.
 fn script(directory: &Path, body: &str) -> PathBuf {
     let path = directory.join("hook");
     let write = r#"printf '#!/bin/bash\n%s\n' "$1" >"$0" && chmod +x "$0""#;

@@ -16,8 +16,8 @@ use tokio::time::timeout;
 
 use super::{HttpResponse, JSON, respond};
 
-/// The size limit of a JSON request. The largest valid request, which offers an image with the
-/// maximum number of layers, takes a tenth of this.
+/// The size limit of a JSON request. The largest valid request describes an image with the maximum
+/// number of layers, and is a tenth of this size.
 const MAX_JSON_BYTES: usize = 256 << 10;
 const JSON_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the agent keeps discarding a request's body after it has responded early.

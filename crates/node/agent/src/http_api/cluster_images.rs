@@ -1,6 +1,6 @@
-//! Serves the requests by which replicas list, store, export and remove the cluster's images on
-//! this node. `kontiki_cluster_images::node` defines the requests. Only replicas can reach these
-//! paths, through the tunnel.
+//! Serves the requests by which control-plane replicas list, store, export and remove the cluster's
+//! images on this node. `kontiki_cluster_images::node` defines the requests. Only replicas can
+//! reach these paths, through a tunnel that the agent opens to them.
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use http::{Request, StatusCode};
@@ -43,7 +43,7 @@ pub(super) async fn serve<B: Body>(
     result.unwrap_or_else(|error| {
         let code = status_code(&error);
         if code.is_server_error() {
-            tracing::warn!(%error, %method, path, "a request for a cluster's image failed");
+            tracing::warn!(%error, %method, path, "a request for a cluster image failed");
         }
         text(code, format!("{error}\n"))
     })
@@ -53,13 +53,13 @@ fn refuse(error: &anyhow::Error) -> HttpResponse {
     text(StatusCode::BAD_REQUEST, format!("{error:#}\n"))
 }
 
-/// The HTTP status for an error. Replicas attribute a 4xx status to the transfer, and a 5xx status
-/// to the node.
+/// The HTTP status for an error. A 4xx status tells the replica that the request or its image data
+/// is at fault. A 5xx status tells it that the node is.
 fn status_code(error: &Error) -> StatusCode {
     match error {
         Error::NotHeld => StatusCode::NOT_FOUND,
-        // The sender leaves out the layers that the node had when the image was offered. Such a
-        // layer may have been removed since.
+        // The sender leaves out the layers that the node had when the sender announced the image.
+        // Such a layer may have been removed since, which is reported as a conflict.
         Error::InUse(_) | Error::Transfer(transfer::Error::MissingLayer(_)) => StatusCode::CONFLICT,
         Error::TooManyImages | Error::Transfer(transfer::Error::NoSpace { .. }) => {
             StatusCode::INSUFFICIENT_STORAGE

@@ -21,7 +21,7 @@ pub(super) async fn serve(api: &HttpApi, pod_uid: &str) -> HttpResponse {
     let Some(pid) = sandbox_pid(api, pod_uid).await else {
         return text(
             StatusCode::NOT_FOUND,
-            "this node runs no pod with this uid that has its own network\n",
+            "the pod does not run on this node, or has no network of its own\n",
         );
     };
     match tokio::task::spawn_blocking(move || read(pid)).await {

@@ -1,6 +1,6 @@
 //! Serves the requests that manage the standby copies of volumes on this node.
-//! `kontiki_volume_copies::standby::protocol` defines the requests. They only arrive from replicas,
-//! through the tunnel.
+//! `kontiki_volume_copies::standby::protocol` defines the requests. Only control-plane replicas can
+//! send them, through a tunnel that the agent opens.
 
 use std::sync::Arc;
 

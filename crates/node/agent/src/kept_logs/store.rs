@@ -17,7 +17,7 @@ use kontiki_kept_logs::{Filter, KeptLogList, KeptPod};
 const NODE_BUDGET_BYTES: u64 = 64 << 20;
 const NAMESPACE_SHARE_BYTES: u64 = 16 << 20;
 /// Every file counts as at least this large against the budget. This limits the number of files,
-/// and so the memory for their entries.
+/// and therefore also the memory that `Store::entries` uses.
 const MIN_FILE_BYTES: u64 = 32 << 10;
 const DAY_MS: u64 = 24 * 3_600_000;
 /// How long the logs of a failed pod are kept after the pod has ended.
@@ -25,7 +25,7 @@ const FAILED_TTL_MS: u64 = 7 * DAY_MS;
 const OTHER_TTL_MS: u64 = DAY_MS;
 
 struct Entry {
-    /// The description of the pod, without the logs of its runs.
+    /// The description of the pod, without the logs of its containers.
     pod: KeptPod,
     size_bytes: u64,
 }
@@ -46,7 +46,7 @@ impl Entry {
 
 pub(super) struct Store {
     dir: PathBuf,
-    /// By the pod's uid.
+    /// The stored pods, by uid.
     entries: BTreeMap<String, Entry>,
 }
 

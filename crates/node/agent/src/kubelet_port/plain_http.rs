@@ -1,9 +1,9 @@
 //! Answers plain HTTP requests at the kubelet port.
 //!
 //! Monitoring charts scrape kube-proxy's `/metrics` over plain HTTP, and Kontiki's controllers
-//! point those scrapes at this port. The page only reveals whether the node serves Services, which
-//! the port for load balancers' health checks reveals too. All other paths need TLS and
-//! credentials.
+//! point those scrapes at this port. The page needs no credentials, because it only says whether
+//! the node forwards Service traffic. Anybody can already learn that from the node's health check
+//! port. All other paths need TLS and credentials.
 
 use std::convert::Infallible;
 use std::future::ready;

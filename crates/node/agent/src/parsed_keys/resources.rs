@@ -34,7 +34,7 @@ pub fn reserved_pids(amounts: &BTreeMap<String, String>) -> Result<Option<u64>> 
     let reserved = (text.parse())
         .with_context(|| format!("system-reserved: invalid pid {text:?}: expected a number"))?;
     if let Some(max) = kernel_max_pids().filter(|max| reserved >= *max) {
-        bail!("system-reserved: pid must be less than the kernel's {max} process IDs");
+        bail!("system-reserved: pid must be less than the kernel's limit of {max} process IDs");
     }
     Ok(Some(reserved))
 }

@@ -1,5 +1,6 @@
-//! Tests that one namespace cannot starve another. The namespace `red` is slow to measure or floods
-//! the runtime's events, and the namespace `blue` must still be served.
+//! Tests that one namespace cannot starve another. The pods in the namespace `red` either make
+//! measurements of their resource usage hang, or flood the runtime with events. The pod in the
+//! namespace `blue` must not be affected.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -32,7 +32,8 @@ impl Reachability {
         Self {
             is_reachable: Some(true),
             reason: "NoBrokenPath",
-            message: "no path to the pods of another node is known to be broken".to_owned(),
+            message: "no problems have been detected in reaching the pods of other nodes"
+                .to_owned(),
         }
     }
 
@@ -89,8 +90,8 @@ impl Failure {
             Fault::RemoteForwarding => ("PeerForwardingDropped", forwarding("the other side")),
             Fault::Detour { interface } => {
                 let cause = format!(
-                    "a route of another program sends the packets to {interface}. Exclude the pod \
-                     network (cluster-cidr) from that VPN or routing rule."
+                    "another program has added a route that sends the packets to {interface}. \
+                     Exclude the pod network (cluster-cidr) from that VPN or routing rule."
                 );
                 ("RouteOverridden", cause)
             }

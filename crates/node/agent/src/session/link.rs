@@ -39,7 +39,7 @@ pub enum SessionEnd {
     Broken(String),
     #[error("redirected by the server: {0}")]
     Redirected(String),
-    #[error("missed an assignment; requesting a complete one")]
+    #[error("missed an update from the server; requesting all objects again")]
     OutOfSequence,
     #[error("{0}; requesting all objects again")]
     Feed(#[from] kontiki_feed::Error),

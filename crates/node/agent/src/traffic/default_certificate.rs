@@ -1,5 +1,5 @@
-//! Checks the files of the proxy's default certificate, and reports the result as a node condition.
-//! The control plane cannot check them, because the files are on the node.
+//! Checks the files of the Ingress proxy's default TLS certificate, and reports the result as a
+//! node condition. The control plane cannot check them, because the files are on the node.
 
 use kontiki_apimachinery::time::rfc3339;
 use kontiki_routes::certificate::{TlsCertificate, Validity};

@@ -1,6 +1,7 @@
-//! Computes what the traffic process needs to know about the node itself: whether it has its
-//! Service rules, whether it is leaving the cluster or shutting down, and the floating IPs that it
-//! may receive.
+//! Computes the node's state for the traffic process, which is the separate process that serves
+//! DNS, the proxy and health checks. The state says whether the kernel has the rules for Services,
+//! whether the node is leaving the cluster or shutting down, and which floating IPs the node may
+//! receive.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -28,8 +29,9 @@ pub struct NodeStateSource {
 }
 
 impl NodeStateSource {
-    /// Returns the node's state if it has to be sent to the traffic process. After a complete
-    /// update, the process assumes the default state unless another state is sent.
+    /// Returns the node's state if it differs from the state that the traffic process has.
+    /// `is_complete` means that this update replaces everything that the process knows, which
+    /// resets the process to the default state.
     pub fn update(
         &mut self,
         cache: &ObjectCache,

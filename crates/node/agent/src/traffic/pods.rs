@@ -1,5 +1,5 @@
-//! Collects the addresses of this node's pods for the traffic process, so that it can tell which
-//! pod a request comes from.
+//! Collects the addresses of this node's pods for the traffic process, which serves DNS and the
+//! proxy. That process uses the addresses to tell which pod a request comes from.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

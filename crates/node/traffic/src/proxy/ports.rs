@@ -38,8 +38,8 @@ impl WantedPorts {
                 Some((named, _)) => wanted.conflicts.push(PortStatus {
                     socket,
                     error: Some(format!(
-                        "a Gateway asks for this port, but the node already uses it in place of \
-                         port {named}"
+                        "a Gateway asks for this port, but the node's config already maps port \
+                         {named} to it"
                     )),
                 }),
                 None => {

@@ -17,7 +17,8 @@ fn has_address(address: std::net::IpAddr) -> bool {
     String::from_utf8_lossy(&listed.stdout).contains(&format!(" {address}/32 "))
 }
 
-/// The status code of a health check that begins with `header`, or `None` without an answer.
+/// Sends `header` (a PROXY protocol header, or nothing) and then a health check for `path`. Returns
+/// the status code, or `None` if there is no answer.
 async fn check(header: &str, path: &str) -> Option<u16> {
     let mut stream = TcpStream::connect((HOME, HEALTH_PORT)).await.ok()?;
     stream.write_all(format!("{header}GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await.ok()?;

@@ -1,4 +1,6 @@
-//! Ends the lease that a restarted follower grants to a leader that no longer leads.
+//! Speeds up the first election after a restart, by ending the lease of a former leader early. A
+//! follower that has granted a lease to a leader refuses to vote for another candidate until the
+//! lease expires.
 //!
 //! Leases are not stored. After a start, openraft therefore grants a full new lease to the leader
 //! that the replica followed last. When a whole cluster restarts, that lease would delay the first
@@ -33,8 +35,8 @@ pub(crate) async fn end_stale_lease(replica: &Replica) {
     }
 }
 
-/// Whether the leader of this vote has exited, or answers that it does not lead. Returns false once
-/// the vote has changed.
+/// Whether the leader that `vote` names has exited, or answers that it is no longer the leader.
+/// Returns false once this replica has moved to a later term.
 async fn has_stopped_leading(replica: &Replica, vote: Vote) -> bool {
     let term = vote.leader_id.term;
     let leader = vote.leader_id.voted_for;

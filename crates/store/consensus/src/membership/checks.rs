@@ -83,8 +83,8 @@ fn check_quorum(
             .map(|(id, node)| format!("replica {id} ({}, {})", node.name, node.peer))
             .collect();
         return Err(MembershipError::Refused(format!(
-            "{action} would cost the quorum: {n_needed} of {} voters must be up, but only {n_running} would be. \
-             Start or remove the replicas that are away first: {}",
+            "{action} would cost the quorum: {n_needed} of {} voters must be up, but only \
+             {n_running} would be. First start or remove the unavailable replicas: {}",
             voters.len(),
             names.join(", ")
         )));

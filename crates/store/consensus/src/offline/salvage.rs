@@ -41,7 +41,7 @@ pub(super) fn open(
     let damage = match error {
         // The error's own message advises replacing the replica, which is wrong here.
         Error::LogLost { found, acknowledged, .. } => {
-            format!("the log ends at {found}, but had reached {acknowledged}")
+            format!("the log ends at {found}, but this replica had acknowledged {acknowledged}")
         }
         other => other.to_string(),
     };

@@ -1,8 +1,8 @@
 //! The formats in which Raft's messages, log entries and memberships are sent and stored.
 //!
 //! Replicas of different versions work together, and an upgrade can be rolled back, so the order of
-//! fields and variants here must never change (see `golden`). openraft is built without its `serde`
-//! feature, so its own types cannot be serialized by mistake.
+//! fields and variants here must never change (the tests in `golden` check this). openraft is built
+//! without its `serde` feature, so its own types cannot be serialized by mistake.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -130,7 +130,7 @@ pub(super) fn next_payload(bytes: &Bytes, rest: &mut &[u8]) -> io::Result<types:
 }
 
 /// The fields of an append request before its entries. Each entry is a log id and a `Payload`, and
-/// the leader's commit follows the last one.
+/// the leader's committed log id follows the last entry.
 #[derive(Serialize, Deserialize)]
 struct AppendHeader {
     vote: Vote,
@@ -138,8 +138,8 @@ struct AppendHeader {
     n_entries: usize,
 }
 
-/// Upper bound of the encoded size of a request without its entries, and of an entry without its
-/// payload.
+/// An upper bound on the encoded size of a request without its entries. The same bound holds for an
+/// entry without its payload.
 const IDS_BYTES: usize = 80;
 
 /// Encodes a request into a buffer of sufficient size, so that the commands are not copied again
@@ -187,7 +187,8 @@ pub(crate) fn decode_append(message: &Bytes) -> io::Result<AppendEntriesRequest<
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum AppendResponse {
     Success,
-    /// No version sends this.
+    /// Unused. No version of Kontiki sends this variant, but removing it would renumber the later
+    /// variants.
     PartialSuccess(Option<LogId>),
     Conflict,
     HigherVote(Vote),
@@ -272,7 +273,8 @@ impl Message for raft::SnapshotResponse<TypeConfig> {
 struct VoteRequest {
     vote: Vote,
     last_log_id: Option<LogId>,
-    /// Whether a leader has asked the candidate to take over, so that voters ignore their lease.
+    /// Whether a leader has asked the candidate to take over, in which case voters do not wait for
+    /// the leader's lease to expire.
     leadership_transfer: bool,
 }
 

@@ -58,9 +58,9 @@ impl PodAdmitter {
         }
     }
 
-    /// The requests of the node's pods by uid, assuming that all deferred resizes before `rank`
-    /// that fit have been admitted. Each pod's worker retries its own resize, so the first worker
-    /// to retry is not necessarily the first in the queue.
+    /// Returns the resource requests of the node's pods, by uid. Deferred resizes that rank before
+    /// `rank` are counted as admitted if they fit. This keeps room for them: each pod's worker
+    /// retries its own resize, so the retries do not arrive in the order of the queue.
     fn requests_after_resizes<'a>(
         &self,
         allocations: &'a BTreeMap<String, AllocatedResources>,
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
     use crate::testing::agent_in;
 
-    /// A pod whose status reports 800m, for a node with two cores.
+    /// A pod that requests `cpu`, while its status still reports 800m. The test node has two cores.
     fn pod(uid: &str, priority: i32, cpu: &str) -> Pod {
         let status = json!({"name": "main", "allocatedResources": {"cpu": "800m"}});
         let pod = json!({

@@ -1,7 +1,8 @@
 //! Stops pods that must no longer use a local volume. There are two reasons:
 //!
 //! - The volume exceeds its requested size while the disk is low on space.
-//! - The volume's directory on this node has been superseded by another copy.
+//! - The volume's directory on this node is superseded: another copy of the volume is now the
+//!   current one.
 //!
 //! The volume's files are kept. The same checks prevent a replacement pod from starting.
 

@@ -1,7 +1,7 @@
 //! Sets up and removes a pod's files, volumes and devices on the machine. The pod's worker decides
 //! when that happens. Containers, cgroups and the network are handled elsewhere.
 //!
-//! `PodEnvironment` is a trait, so that hollow nodes can simulate it.
+//! `PodEnvironment` is a trait, so that simulated nodes can replace it.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -39,7 +39,8 @@ pub trait PodEnvironment: Send + Sync {
         addresses: &PodAddresses,
         hostname: &str,
     ) -> io::Result<()>;
-    /// Sets the sysctls of the interfaces of a connected sandbox.
+    /// Sets the sysctls of a sandbox's network interfaces. The sandbox must already be connected to
+    /// the pod network.
     fn configure_interfaces(&self, pod: &Pod, pid: u32) -> io::Result<()>;
     fn prepare_devices<'a>(&'a self, pod: &'a Pod) -> BoxFuture<'a, Result<(), devices::Error>>;
     /// Mounts the pod's NFS volumes. Returns `None` if the pod has none.
@@ -64,8 +65,9 @@ pub trait PodEnvironment: Send + Sync {
         options: &'a ParsedOptions,
     ) -> BoxFuture<'a, Result<(), VolumeError>>;
     fn apply_fs_group<'a>(&'a self, pod: &'a Pod) -> BoxFuture<'a, Result<(), VolumeError>>;
-    /// Prepares mount propagation and devices for a container that is about to be created, and
-    /// fences the pod's standby volumes.
+    /// Prepares mount propagation and devices for a container that is about to be created. If the
+    /// pod uses volumes of the class `standby`, also sets up the firewall rules that cut off the
+    /// pod's network before such a volume fails over.
     fn prepare_container<'a>(
         &'a self,
         pod: &'a Pod,
@@ -100,14 +102,14 @@ pub trait PodEnvironment: Send + Sync {
     fn remove_pod(&self, pod_uid: &str);
     /// The uids of the pods for which a CSI or DRA driver still holds volumes or devices.
     fn pods_of_drivers(&self) -> BTreeSet<String>;
-    /// Removes the files of all pods for whose uid `is_known` returns false.
+    /// Removes the files of all pods except those whose uid `is_known` accepts.
     fn sweep(&self, is_known: &dyn Fn(&str) -> bool);
     /// Removes the files of all pods, the sockets for device plugins and the kubelet's directory.
     /// Call this after the containers are removed.
     fn remove_all(&self) -> anyhow::Result<()>;
 }
 
-/// The machine on which the agent runs.
+/// The real `PodEnvironment`, which acts on the machine on which the agent runs.
 pub struct LocalEnvironment {
     pub node: Arc<NodeInfo>,
     pub network: Arc<NetworkManager>,

@@ -31,8 +31,8 @@ const RECENT_CRASH_MS: u64 = 600_000;
 
 #[derive(Default)]
 pub(super) struct LogKeeping {
-    /// The uid of the pod's namespace. It is noted early, because the Namespace leaves the node's
-    /// cache together with its last pod.
+    /// The uid of the pod's namespace. It is noted early, because the node's cache drops a
+    /// Namespace when the namespace's last pod leaves the node.
     namespace_uid: Option<String>,
     /// The ids of the containers that were stopped because the pod was deleted.
     pub stopped: BTreeSet<String>,
@@ -40,8 +40,8 @@ pub(super) struct LogKeeping {
 }
 
 impl Worker {
-    /// Notes the uid of the pod's namespace. This is skipped for a pod that is no longer assigned,
-    /// because a namespace with the same name may belong to another team by now.
+    /// Notes the uid of the pod's namespace. This is skipped for a pod that is no longer assigned
+    /// to this node, because a namespace with the same name may belong to another team by now.
     pub(super) fn note_namespace(&mut self) {
         let is_known = self.log_keeping.namespace_uid.is_some();
         if is_known || self.removed || self.deps.kept_logs.is_none() {
@@ -51,8 +51,8 @@ impl Worker {
         self.log_keeping.namespace_uid = namespace.and_then(|it| it.metadata.uid);
     }
 
-    /// Saves the pod's logs. There is only one attempt, so that a failure does not also delay later
-    /// steps.
+    /// Saves the pod's logs. There is only one attempt, so that a failure does not hold up the
+    /// pod's removal repeatedly.
     pub(super) async fn keep_logs(&mut self) {
         if std::mem::replace(&mut self.log_keeping.is_done, true) {
             return;
@@ -88,8 +88,8 @@ impl Worker {
         kept_logs.add(pod).await
     }
 
-    /// Describes the pod without its logs, and returns the container id of each run. Returns `None`
-    /// if no log is left.
+    /// Returns a description of the pod without its logs, and the container id of each run. A run
+    /// is one attempt of a container. Returns `None` if no logs remain to be saved.
     fn describe(&self) -> Option<(KeptPod, Vec<&str>)> {
         let existing = self.containers.0.iter().filter(|it| self.engine_has(&it.id));
         let mut runs: Vec<(Run, &str)> =

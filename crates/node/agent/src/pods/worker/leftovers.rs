@@ -58,9 +58,9 @@ impl Worker {
 /// Identifies a container's cgroup by the ids that appear in its path.
 pub struct CgroupPattern {
     container_id: String,
-    /// If set, the cgroup must also belong to this pod. This is needed for a container id that the
-    /// runtime has not listed for the pod. Such an id can come from the pod's status, into which
-    /// somebody may have written the id of another pod's container.
+    /// If set, the cgroup must also belong to this pod. This is needed if the runtime has not
+    /// listed the container for the pod. The container id may then come from the pod's status, and
+    /// somebody could have written the id of another pod's container there.
     pod_uid: Option<String>,
 }
 

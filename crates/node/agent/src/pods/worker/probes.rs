@@ -71,8 +71,8 @@ impl Worker {
         for ((id, kind), container, state, probe) in missing {
             let was_ready = kind == ProbeKind::Readiness && self.state.ready.contains(&id);
             let started_ms = match (self.state.launched_ms.get(&container.name), state) {
-                // Compute the start from the monotonic clock, because the wall clock may have been
-                // changed since the engine recorded the start.
+                // Compute the container's start time from the monotonic clock, because the wall
+                // clock may have been changed since the container engine recorded that time.
                 (Some(at_ms), _) => self.unix_ms().saturating_sub(self.now_ms() - at_ms),
                 (None, kontiki_runtime::ContainerState::Running { started_ms }) => started_ms,
                 (None, _) => 0,

@@ -188,8 +188,9 @@ impl Worker {
         let found = self.containers.get(id).filter(|found| !found.is_pause());
         let name = found.map(|found| found.container());
         let subject = name.map_or("the sandbox".to_owned(), |name| format!("container {name}"));
-        let message =
-            format!("Stopping {subject}: it had already ended, and was started outside Kontiki");
+        let message = format!(
+            "Stopping {subject}: it had already ended, but was then started outside Kontiki"
+        );
         self.record_warning(name, "Killing", &message);
         let runtime = &self.deps.runtime;
         let killed = if self.is_sandbox(id) {

@@ -1,9 +1,10 @@
 //! Limits the memory that the finished pods of one namespace occupy in the container runtime.
 //!
 //! A finished pod keeps its containers for their logs, and both Docker and containerd keep the
-//! configuration of every container in memory. No quota counts finished pods. When a namespace has
-//! used up its share, the node starts no further large pods of that namespace until some finished
-//! pods are deleted. No logs are removed to make room.
+//! configuration of every container in memory. ResourceQuotas do not limit this, because they
+//! ignore finished pods. When a namespace has used up its share of this memory, the node starts no
+//! further large pods of that namespace until some finished pods are deleted. No logs are removed
+//! to make room.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,15 +13,15 @@ use k8s_openapi::api::core::v1::Pod;
 use kontiki_agent_core::pod::PodExt as _;
 use parking_lot::Mutex;
 
-/// The size from which a pod counts as large. Smaller pods are neither counted nor held back,
-/// because the pod garbage collector limits their number.
+/// The size from which a pod counts as large. Smaller pods are neither counted nor prevented from
+/// starting, because the pod garbage collector limits their number.
 const LARGE_POD_BYTES: usize = 64 << 10;
 const NAMESPACE_SHARE_BYTES: usize = 64 << 20;
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the finished pods of this namespace hold {} MiB of specs and annotations on the node. Delete \
-     some of the finished pods.",
+    "the specs and annotations of this namespace's finished pods have reached the node's limit of \
+     {} MiB. Delete some of the finished pods.",
     NAMESPACE_SHARE_BYTES >> 20
 )]
 pub struct ShareUsedUp;

@@ -25,7 +25,7 @@ fn assign_namespace(rig: &Rig, uid: &str) {
     rig.agent.cache.apply(false, vec![change]);
 }
 
-/// Reads the files, as the next agent would.
+/// Reads the pod's kept logs from disk, as a restarted agent would.
 async fn kept(rig: &Rig, namespace_uid: &str) -> Option<KeptPod> {
     let filter =
         Filter { namespace_uid: namespace_uid.into(), uid: Some("u1".into()), ..Filter::default() };

@@ -33,7 +33,7 @@ async fn changed_image_is_started_whatever_the_restart_policy() {
     }
 }
 
-/// Tekton stops the sidecars of a task this way.
+/// Tekton relies on this behaviour: it stops the sidecars of a task by changing their images.
 #[tokio::test(start_paused = true)]
 async fn pod_that_never_restarts_ends_with_the_result_of_the_new_image() {
     let mut rig = Rig::new(pod_of("Never", &[], &["main"])).await;
