@@ -47,7 +47,7 @@ fn add_directory(directory: &str, table: &mut String) -> io::Result<()> {
         }
         let extension = name.rsplit('.').next().unwrap_or_default();
         let Some((_, content_type)) = CONTENT_TYPES.iter().find(|(it, _)| *it == extension) else {
-            let message = format!("assets/{path} has no content type; add one to build.rs");
+            let message = format!("assets/{path} has no content type. Add one to build.rs.");
             return Err(io::Error::other(message));
         };
         // Copy the content into the table. `include_bytes!` would need an absolute path, so another

@@ -55,7 +55,8 @@ pub enum Failure {
     NotServing(String),
     /// The replica is of an earlier generation than the one that the given file records.
     #[error(
-        "that replica belongs to the cluster from before a restore or recovery, so shut it down{}",
+        "that replica is from before a restore or recovery, and still belongs to the old \
+         cluster. Shut the replica down{}",
         .0.as_ref().map(|file| format!(" (to return to the old cluster on purpose, delete {})", file.display())).unwrap_or_default()
     )]
     Superseded(Option<PathBuf>),

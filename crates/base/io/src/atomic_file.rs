@@ -5,7 +5,8 @@ use std::io;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
-/// What a file contains after a loss of power. Readers always see the old or the new content.
+/// Determines what the file contains after a power failure. While the machine keeps running,
+/// readers see either the old or the new content with every variant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Durability {
     /// Nothing is synced, so the file may be empty or incomplete.

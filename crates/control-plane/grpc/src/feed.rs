@@ -117,7 +117,7 @@ fn pairs(map: HashMap<String, String>) -> Vec<(Arc<str>, Arc<str>)> {
 }
 
 fn malformed(what: &str) -> Status {
-    Status::internal(format!("the feed from a replica contains {what}"))
+    Status::internal(format!("the stream of object changes from a replica contains {what}"))
 }
 
 #[cfg(test)]

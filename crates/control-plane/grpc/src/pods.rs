@@ -1,4 +1,5 @@
-//! `PodService`: logs and exec, through the tunnel to the pod's node.
+//! Implements `PodService`, which streams a pod's logs and runs commands in its containers. Both
+//! calls go through a tunnel to the pod's node.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -67,7 +68,8 @@ impl PodService for Service {
         let (metadata, extensions, mut requests) = request.into_parts();
         let context =
             self.0.context(method, &Request::from_parts(metadata, extensions, ())).await?;
-        // Read the first request before flow control, so that a silent client holds no seat.
+        // Read the first request before entering flow control. Otherwise a client that sends
+        // nothing would occupy one of the limited slots for concurrent requests.
         let first =
             tokio::time::timeout(START_TIMEOUT, requests.message()).await.unwrap_or(Ok(None))?;
         let opening = self.start(&context, first.and_then(|it| it.input), requests);
@@ -131,7 +133,8 @@ impl Service {
     }
 }
 
-/// Copies in both directions until the command has ended.
+/// Forwards the client's input to the node, and the command's output to the client, until the
+/// command has ended.
 fn relay(
     start: proto::ExecStart,
     requests: Streaming<proto::ExecRequest>,

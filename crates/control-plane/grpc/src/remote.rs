@@ -286,11 +286,10 @@ impl Replicas for RemoteReplicas {
                 })
                 .await?;
             let mut messages = inner.into_inner();
-            let head = messages
-                .message()
-                .await
-                .map_err(|status| from_tonic(&status))?
-                .ok_or_else(|| Status::internal("the feed ended before its first message"))?;
+            let head =
+                messages.message().await.map_err(|status| from_tonic(&status))?.ok_or_else(
+                    || Status::internal("the replica sent no objects to the gateway"),
+                )?;
             let resource = kind.resource().clone();
             let chunks = messages.map_err(|status| from_tonic(&status)).and_then(move |message| {
                 let _held = &lease;

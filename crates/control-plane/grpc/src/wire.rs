@@ -12,8 +12,8 @@ use tower::Service;
 #[derive(Clone, Copy)]
 pub struct CalledAsV1;
 
-/// Serves `kontiki.api.v1.ObjectService` with the server of `v2`, which reads and writes the same
-/// bytes.
+/// Serves `kontiki.api.v1.ObjectService` by forwarding its calls to the server of version 2. This
+/// works because the two versions are compatible on the wire.
 #[derive(Clone)]
 pub struct ObjectsV1<S>(pub S);
 
@@ -65,7 +65,8 @@ impl<B, S: Service<Request<B>>> Service<Request<B>> for CompressOnRequest<S> {
     }
 }
 
-/// Gives a generated server the limits and the compression of the public API.
+/// Configures a generated server with the message size limits and the compression of the public
+/// API.
 macro_rules! public {
     ($server:expr) => {
         $crate::wire::CompressOnRequest(

@@ -1,5 +1,7 @@
-//! Handles writes, both single calls and the operations of a batch. Every response is shrunk to fit
-//! the message limit. An oversized response would report a failure although the write has happened.
+//! Handles writes, both single calls and the operations of a batch.
+//!
+//! Every response is shrunk to fit gRPC's message size limit. If a response were too large, the
+//! client would get an error even though its write had succeeded.
 
 use kontiki_apimachinery::field_error::truncated;
 use kontiki_apiserver::{
@@ -36,7 +38,8 @@ pub async fn run(
     Ok(response(&target, written))
 }
 
-/// Finds the kind of an operation, and parses its body and options.
+/// Looks up the kind of object that an operation writes, and parses the operation's body and
+/// options.
 pub async fn resolve(
     interceptor: &CallInterceptor,
     context: &Context,

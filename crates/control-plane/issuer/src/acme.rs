@@ -147,7 +147,8 @@ async fn place(
             Err(error) if transport.retry_after().is_some() => return Err(error.into()),
             // The server may not support ARI. It may also consider the old certificate to be
             // replaced already, or to belong to another account.
-            Err(error) => tracing::debug!(%error, "ordering again without `replaces`"),
+            Err(error) => tracing::debug!(%error, "failed to order a certificate as a \
+                replacement of the old one. Retrying as an ordinary order."),
         }
     }
     account.new_order(&NewOrder::new(&identifiers)).await.map_err(|error| match error {

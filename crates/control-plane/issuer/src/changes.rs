@@ -1,4 +1,4 @@
-//! Wakes the issuer when an object that it reads has changed.
+//! Wakes the certificate issuer when an object that it reads has changed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,8 +22,8 @@ pub const DEBOUNCE: Duration = Duration::from_millis(250);
 pub struct Changes {
     store: Store,
     any: Arc<Notify>,
-    /// Set when an object has changed that determines which certificates are requested, such as an
-    /// Ingress or the cluster settings.
+    /// Set when a change may affect which certificates are requested, for example a change of an
+    /// Ingress or of the cluster settings.
     pub in_requests: Arc<AtomicBool>,
     _subscriptions: Vec<Subscription>,
 }

@@ -73,9 +73,9 @@ pub enum Limit {
     BackOff,
     #[error("the ACME server is overloaded")]
     Overloaded,
-    #[error("this namespace has used its share of the {} orders within 3 hours", ORDERS.count)]
+    #[error("this namespace has used its share of the cluster's limit of {} orders per 3 hours", ORDERS.count)]
     ShareOfOrders,
-    #[error("this namespace has used its share of the domain's {} certificates a week", PER_DOMAIN.count)]
+    #[error("this namespace has used its share of the domain's limit of {} certificates per week", PER_DOMAIN.count)]
     ShareOfDomain,
     #[error("{} orders were placed within 3 hours", ORDERS.count)]
     Orders,

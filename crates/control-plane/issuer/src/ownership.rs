@@ -17,8 +17,8 @@ pub enum Refusal {
     #[error("the host is reserved for other namespaces. See the setting reserved-hosts.")]
     Reserved,
     #[error(
-        "an older object of another namespace serves the host. An administrator can list this \
-         namespace for the host in the setting reserved-hosts."
+        "an object of another namespace served the host first. To allow this namespace too, an \
+         administrator can add it to the host's entry in the setting reserved-hosts."
     )]
     Taken,
 }

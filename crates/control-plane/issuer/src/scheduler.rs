@@ -320,10 +320,16 @@ impl Scheduler {
         };
         let failing = || progress.failing.keys();
         let outcome = match current {
-            Some(it) if !failing().any(|host| it.covers(host)) => "left out of the certificate",
-            _ => "not validated",
+            Some(it) if !failing().any(|host| it.covers(host)) => {
+                "hosts left out of the certificate"
+            }
+            _ => "hosts that failed validation",
         };
-        let sooner = if next.is_unreached { ", or once the host reaches this cluster" } else { "" };
+        let sooner = if next.is_unreached {
+            ", or as soon as the host name leads to this cluster"
+        } else {
+            ""
+        };
         let cause = progress.last_error.as_ref().map(|error| format!(" Last error: {error}"));
         let message = format!(
             "{outcome}: {}. The next attempt is at {}{sooner}.{}",

@@ -1,5 +1,6 @@
-//! Chooses the hosts of an order when some hosts have failed validation. A host that has moved to
-//! another server must not block the certificate of the others.
+//! Chooses which hosts to include in an ACME certificate order when some hosts have failed
+//! validation. A host that has moved to another server must not keep the remaining hosts from
+//! getting a certificate.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,9 +9,9 @@ use kontiki_routes::certificate::TlsCertificate;
 use crate::ledger::HostBackOff;
 use crate::takeover::at_risk_ms;
 
-/// A failing host stays in its certificate for the certificate's lifetime divided by this number,
-/// which is 22 hours for 90 days. So a brief outage of the host's name server does not remove the
-/// host from the certificate.
+/// Sets the grace period before a failing host is dropped from its certificate. The period is the
+/// certificate's lifetime divided by this number, which gives 22 hours for a lifetime of 90 days. A
+/// brief outage of the host's name server therefore does not drop the host.
 const GRACE_DIVISOR: u64 = 100;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -19,10 +20,11 @@ pub enum Selection {
     WaitUntil(u64),
 }
 
-/// Chooses the hosts to order now, or the time to wait for.
+/// Returns either the hosts to order a certificate for now, or the time until which to wait.
 ///
-/// `failing` are the hosts that may not be ordered now. `is_due` says whether the `current`
-/// certificate must be replaced even if the new one adds no host.
+/// `failing` lists the hosts that have failed validation and may not be retried yet. `is_due` says
+/// whether the `current` certificate must be replaced even if the new certificate would cover no
+/// additional host.
 pub fn select(
     hosts: &BTreeSet<String>,
     failing: &BTreeMap<String, HostBackOff>,

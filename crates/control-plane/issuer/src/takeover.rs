@@ -1,10 +1,12 @@
 //! Decides when the issuer takes over a TLS Secret that somebody else has written.
 //!
 //! The issuer takes over a Secret if an annotation asks for it, or if cert-manager wrote the Secret
-//! and has stopped renewing it. Secrets that a cert-manager Certificate names are excluded earlier,
-//! in `requests`. A missing Certificate does not prove that cert-manager is gone, because tools
-//! copy Secrets together with their annotations. So the issuer also waits until any other manager
-//! would have renewed the certificate.
+//! and has stopped renewing it. If a cert-manager Certificate still refers to a Secret, the
+//! `requests` module has already excluded that Secret.
+//!
+//! A Secret without a Certificate may still be maintained, because some tools copy Secrets from
+//! elsewhere together with their annotations. The issuer therefore also waits until the certificate
+//! is so close to expiry that any other tool would have renewed it.
 
 use k8s_openapi::api::core::v1::Secret;
 use kontiki_queries::certificates;
@@ -17,8 +19,8 @@ use crate::cluster::secret_data;
 use crate::digest;
 use crate::requests::{Mode, Request};
 
-/// The annotations with which cert-manager marks its Secrets. Versions before 0.11 use the second
-/// one.
+/// The annotations with which cert-manager marks its Secrets. Versions before 0.11 use the
+/// `certmanager.k8s.io` annotation.
 const CERT_MANAGER_MARKS: [&str; 2] =
     ["cert-manager.io/certificate-name", "certmanager.k8s.io/certificate-name"];
 const LETS_ENCRYPT_STAGING: &str = "https://acme-staging-v02.api.letsencrypt.org/";
@@ -37,7 +39,7 @@ pub struct Takeover {
     has_private_authority: bool,
 }
 
-/// Why a Secret that is due is not taken over.
+/// The reason why a Secret is not taken over, although the time for the takeover has come.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Obstacle {
     #[error("the local CA never replaces a certificate from another CA")]

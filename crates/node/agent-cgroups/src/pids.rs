@@ -21,15 +21,17 @@ use super::tree::{Group, Tree, pod_pid_limit};
 const PERIOD: Duration = Duration::from_secs(1);
 /// The number of periods after which the limits are recomputed even without a change.
 const RESYNC_EVERY: u32 = 5;
-/// For this long after a container was created, its pod gets `STARTUP_WEIGHT` parts of the unused
-/// PIDs instead of one part. Programs create most of their threads when they start.
+/// For this long after a container was created, its pod gets `STARTUP_WEIGHT` times as many of the
+/// unused PIDs as other pods do. Programs create most of their threads when they start.
 const STARTUP_MS: u64 = 60_000;
 const STARTUP_WEIGHT: u64 = 8;
-/// A pod can always grow by the node's PIDs divided by this number, if the namespace has that many
-/// left. Otherwise a burst of threads would fail on a node with many idle pods.
+/// Sets the minimum headroom of a pod, which is the node's total number of PIDs divided by this
+/// number. A pod gets that headroom as long as its namespace has that many PIDs left. Without a
+/// minimum, many idle pods would split the unused PIDs so finely that a burst of threads would
+/// fail.
 ///
-/// The drawback is that pods which fork within the same period can exceed their namespace's share.
-/// This number of pods can take all PIDs of the node.
+/// The drawback is that several pods which fork within the same period can together exceed the
+/// share of their namespace. If 32 pods do so, they can take all PIDs of the node.
 const MIN_GROWTH_DIVISOR: u64 = 32;
 
 struct PodUsage<'a> {
@@ -74,7 +76,8 @@ impl Cgroups {
             let usage = PodUsage { group, used: tree.used_pids(group), limit, weight };
             namespaces.entry(entry.pod.namespace()).or_default().push(usage);
         }
-        // This includes the pods that have not been assigned again since the agent restarted.
+        // This total also counts running pods that are missing from `state`, because the agent has
+        // restarted and has not received them from the control plane yet.
         let used_by_all = tree.used_pids(&Group::All);
         let mut changes = Vec::new();
         for pods in namespaces.values() {
@@ -89,8 +92,8 @@ impl Cgroups {
                 changes.extend((limit != pod.limit).then_some((pod, limit)));
             }
         }
-        // Limits are lowered before others are raised, so that two pods are not offered the same
-        // IDs in between.
+        // Lower limits first and raise limits afterwards, so that the same free PIDs are never
+        // available to two pods during the update.
         changes.sort_by_key(|(pod, limit)| *limit > pod.limit);
         for (pod, limit) in changes {
             if let Err(error) = tree.set_pid_limit(pod.group, limit) {

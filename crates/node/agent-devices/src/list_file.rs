@@ -1,4 +1,4 @@
-//! Files that hold a list in JSON, with a version number.
+//! Reads and writes JSON files that contain a list of items and the version of the file format.
 
 use std::fs;
 use std::io::{self, Write as _};

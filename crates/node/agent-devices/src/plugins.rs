@@ -66,7 +66,7 @@ pub enum Error {
     InvalidEndpoint(String),
     #[error("the node already has the maximum of {MAX_RESOURCES} device plugin resources")]
     TooManyResources,
-    #[error("the device plugins of this machine belong to {0}")]
+    #[error("the device plugins of this machine are already managed by {0}")]
     Taken(String),
     #[error("the device plugin for {0} is not registered")]
     NotRegistered(String),

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::list_file;
 
-/// The file in the data directory that names the drivers which may have slices.
+/// The name of a file in the data directory. It lists the drivers that may have published slices.
 const FILE: &str = "dra-drivers.json";
 /// How long a driver may be unreachable before its slices are deleted, for example while its pod is
 /// replaced. A kubelet waits equally long.

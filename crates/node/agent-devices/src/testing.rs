@@ -1,4 +1,5 @@
-//! Builds the device state of an agent that has no control plane, for unit tests.
+//! Helpers for unit tests. They build the parts of a node agent that manage devices, without a
+//! control plane.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ pub struct TestAgent {
     pub device_plugins: Arc<DevicePlugins>,
 }
 
-/// An agent whose clock stands still.
+/// Builds a test agent with a frozen clock.
 pub fn agent_in(data_dir: Option<PathBuf>) -> TestAgent {
     let kontiki_agent_core::testing::TestAgent { node, cache, .. } =
         kontiki_agent_core::testing::agent_in(data_dir);

@@ -81,7 +81,8 @@ async fn old_driver_serves_when_its_replacement_has_died() {
     served.await.unwrap_err();
     assert!(agent.devices.take_alive().await.is_empty());
 
-    // A driver that registered is reported once, because it may have published slices.
+    // A driver that has just registered is reported as alive once, even though its socket is dead,
+    // because the driver may have published ResourceSlices.
     register(&agent.devices, &dir.join("new.sock"));
     assert_eq!(Vec::from_iter(agent.devices.take_alive().await), ["gpu.acme.com"]);
 }

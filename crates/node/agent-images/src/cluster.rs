@@ -1,8 +1,11 @@
-//! Stores the cluster's images on this node, and serves the replicas' requests for them.
+//! Stores cluster images on this node, and serves the control-plane replicas' requests for them. A
+//! cluster image is a container image that the cluster keeps on its own nodes instead of in a
+//! registry.
 //!
-//! The node *holds* an image if the runtime has the image under this node's tag, and the node has a
-//! record of it. The record is written last, so an image whose load was interrupted does not count.
-//! A held image is only removed at a replica's request, because only replicas know where the other
+//! Each node gives its copy of such an image a tag of its own in the container runtime, called a
+//! cluster tag. The node *holds* an image if the runtime has that tag and the node has a record of
+//! the image. The record is written last, so an image whose load was interrupted does not count. A
+//! held image is only removed at a replica's request, because only replicas know where the other
 //! copies are.
 
 mod export;
@@ -69,7 +72,7 @@ pub(crate) struct State {
     pub(crate) tags: NodeTags,
     records: Arc<Records>,
     replica: Arc<dyn Replica>,
-    /// Held while an image is added or removed.
+    /// A lock for each image, taken while the image is added or removed.
     changes: KeyedSemaphore<ClusterImage, 1>,
     receives: KeyedSemaphore<String, TRANSFERS_PER_NAMESPACE>,
     exports: KeyedSemaphore<String, TRANSFERS_PER_NAMESPACE>,
@@ -142,11 +145,12 @@ impl ImageManager {
         Ok(())
     }
 
-    /// Finds the local image for a pod's reference. The caller has checked the reference's
-    /// namespace.
+    /// Finds the local image for an image reference in a pod. If the reference names a cluster
+    /// image, the caller has already checked that the image belongs to the pod's namespace.
     ///
-    /// A runtime also finds an image by its id, or by a prefix of the id. That would bypass the
-    /// check, so an image that has only cluster tags is hidden from such references.
+    /// A runtime also finds an image by its id, or by a prefix of the id. A pod could use an id to
+    /// bypass the namespace check, so a lookup by id does not find an image that has only cluster
+    /// tags.
     pub(crate) async fn find(&self, reference: &str) -> kontiki_runtime::Result<Option<Image>> {
         if let Some(image) = self.cluster_image(reference) {
             // Drop the digests, because they name this node's tag, which is in no registry.
@@ -158,7 +162,7 @@ impl ImageManager {
     }
 
     /// Parses a reference to a cluster image. Returns `None` for any other reference. Also returns
-    /// `None` on a hollow node, which simulates a pull of any image.
+    /// `None` on a simulated node, whose runtime pretends to pull every image.
     pub(crate) fn cluster_image(&self, reference: &str) -> Option<ClusterImage> {
         if self.runtime.image_store().is_some() { ClusterImage::parse(reference) } else { None }
     }
@@ -178,7 +182,8 @@ impl ImageManager {
         self.runtime.image_store().ok_or(Error::Unsupported)
     }
 
-    /// The directory of the runtime's images, or the data directory if this process cannot see it.
+    /// The directory in which the runtime stores images. Falls back to the node's data directory if
+    /// the runtime's directory is not visible to this process.
     async fn runtime_dir(&self) -> Result<PathBuf> {
         let root = PathBuf::from(self.runtime.info().await?.root_dir);
         Ok(if root.exists() { root } else { self.node.data_dir.clone() })

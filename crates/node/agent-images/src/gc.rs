@@ -1,13 +1,14 @@
 //! Deletes unused images when the disk fills up, or when they reach their maximum age (the
 //! kubelet's image garbage collection).
 //!
-//! The engine's store may also contain images of the machine's users, so only two kinds are
-//! removed:
+//! The container engine may also store images that belong to the machine's users, so only two kinds
+//! of images are removed:
 //!
 //! - images that this node has pulled;
 //! - images that this node has loaded, once a newer version has taken over their tags.
 //!
-//! Cluster images are left alone, because replicas decide when to remove them.
+//! Cluster images, which the node stores on behalf of the cluster, are left alone. The control
+//! plane decides when to remove them.
 
 mod age;
 
@@ -27,7 +28,7 @@ use crate::{ImageManager, archives, cluster};
 const HIGH_PERCENT: u64 = 85;
 /// Disk usage at which collection stops (`imageGCLowThresholdPercent`).
 const LOW_PERCENT: u64 = 80;
-/// Images that were used more recently are kept (`imageMinimumGCAge`).
+/// An image is kept if it was used within this time (`imageMinimumGCAge`).
 const MIN_AGE_MS: u64 = 120_000;
 /// Interval between collections, unless there is disk pressure.
 const PERIOD_MS: u64 = 300_000;
@@ -42,8 +43,9 @@ pub struct ImageCollector {
 }
 
 impl ImageCollector {
-    /// Whether a period has passed. A jump backwards counts too, because the clock may have been
-    /// set back.
+    /// Whether `PERIOD_MS` has passed since the last collection. A collection is also due if the
+    /// clock was set back by that much, because it would otherwise wait until the clock has caught
+    /// up.
     fn is_due(&self, now_ms: u64) -> bool {
         now_ms.abs_diff(self.last_ms) >= PERIOD_MS
     }
@@ -56,8 +58,9 @@ impl ImageCollector {
         }
     }
 
-    /// Removes the images that have been unused for too long. Then removes unused images down to
-    /// the low threshold, or all of them if disk space `is_low`.
+    /// Removes the images that have been unused for too long. If the disk is too full, also removes
+    /// unused images until its usage is down to `LOW_PERCENT`. If `is_low` is set, the node is
+    /// under disk pressure, and all unused images are removed.
     pub async fn collect(&mut self, images: &ImageManager, is_low: bool) {
         if let Err(error) = self.age_limit.enforce(images).await {
             tracing::warn!(%error, "failed to remove images that have reached their maximum age");
@@ -140,7 +143,8 @@ pub(super) async fn remove_unused(
         return Ok(removed);
     }
     if !images.is_on_containerd().await? {
-        // Docker does not know which version of an image the agent has mounted for a volume.
+        // Docker does not know which version of an image the agent has mounted for an image volume.
+        // So keep every candidate from the same repository as a mounted image.
         for pod in images.cache.desired_pods().values() {
             for mounted in image_volume_references(pod).filter_map(Reference::parse) {
                 let is_same = |it: &String| {
@@ -171,8 +175,8 @@ async fn remove(images: &ImageManager, id: &str, references: &BTreeSet<String>) 
     }
     for reference in references {
         let named = images.runtime.image(reference).await?;
-        // The reference may point to a newer image by now. Legacy records are keyed by reference
-        // instead of id.
+        // Only remove the reference if it still points to this image and not to a newer version. In
+        // records of earlier releases, `id` is the reference itself.
         if named.is_some_and(|named| named.id == id || reference == id) {
             images.runtime.remove_image(reference).await?;
         }

@@ -11,8 +11,8 @@ use kontiki_runtime::{Error, Image, Result};
 
 use super::{ImageManager, archives, cluster, gc};
 
-/// The length of an abbreviated image id. A shorter name such as `db` gets a tag, because runtimes
-/// would otherwise also match it against ids.
+/// The length of an abbreviated image id. `:latest` is appended to a shorter name such as `db`,
+/// because a runtime would otherwise also treat the name as the prefix of an id.
 const SHORT_ID_CHARS: usize = 12;
 const CLUSTER: &str = "the cluster";
 
@@ -22,8 +22,8 @@ impl ImageManager {
         let images = self.runtime.images().await?;
         let listed = |mut image: Image| {
             let held = cluster::is_held(&image).then(|| CLUSTER.to_owned());
-            // Show cluster images under the references that pods use, not under the nodes' internal
-            // tags.
+            // An image that the node stores for the cluster has an internal tag in the runtime.
+            // Show the reference that pods use for the image instead of that tag.
             let references = image.tags.iter().filter_map(|tag| self.cluster.tags.parse(tag));
             let references: BTreeSet<String> = references.map(String::from).collect();
             image.tags.retain(|tag| !is_cluster_tag(tag));
@@ -51,8 +51,8 @@ impl ImageManager {
         }
         if cluster::is_held(&image) {
             return Err(Error::Conflict(format!(
-                "{name} is kept by {CLUSTER}. It is removed automatically once no recent revision \
-                 needs it."
+                "{name} is kept by {CLUSTER}. The image is removed automatically once no recent \
+                 revision of a workload needs it."
             )));
         }
         self.runtime.remove_image(&name).await?;
@@ -73,13 +73,14 @@ impl ImageManager {
         Ok(Some(removed))
     }
 
-    /// Removes the unused images that were pulled or replaced, however much space is free.
+    /// Removes unused images, regardless of how much space is free. This covers images that the
+    /// node has pulled, and loaded images whose tags have moved to a newer version.
     pub async fn prune(&self) -> Result<Vec<NodeImage>> {
         let mut candidates = self.pulled.unused(self.node.now_ms());
         candidates.extend(gc::replaced(self).await?);
         if self.is_on_containerd().await? {
-            // Also remove nameless images. Unlike Docker, containerd has no images of the machine's
-            // users.
+            // Also remove images without a name. That is safe on containerd, but on Docker such
+            // images may belong to the machine's users.
             let all = self.runtime.images().await?.into_iter();
             let nameless = all.filter(|it| it.tags.is_empty() && it.digests.is_empty());
             candidates.extend(nameless.map(|it| (it.id, [].into())));
@@ -87,9 +88,12 @@ impl ImageManager {
         Ok(gc::remove_unused(self, candidates).await?.into_iter().map(describe).collect())
     }
 
-    /// Maps the id of each image that a pod names or the node needs to a description of one user.
-    /// If a container's tag now points to another image, the container is not listed, but the
-    /// runtime itself protects its image.
+    /// Returns the images that are in use, as a map from the image id to a description of one user,
+    /// such as `pod shop/web`. An image is in use if a pod spec refers to it, or if the node itself
+    /// needs it.
+    ///
+    /// The map misses the image of a container whose tag has since moved to another image. The
+    /// runtime itself refuses to remove such an image.
     pub(super) async fn users(&self) -> Result<BTreeMap<String, String>> {
         let mut by_reference = BTreeMap::from([(PAUSE_IMAGE.to_owned(), "sandboxes".to_owned())]);
         by_reference.extend(self.pods_by_image());

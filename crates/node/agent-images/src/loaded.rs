@@ -14,7 +14,7 @@ use super::pulled::{MAX_IMAGES, write};
 
 const FILE: &str = "loaded-images.json";
 
-/// The references that images were loaded under, by id.
+/// Maps the id of each loaded image to the references under which it was loaded.
 type Records = BTreeMap<String, BTreeSet<String>>;
 
 pub struct LoadRecords {
@@ -29,7 +29,8 @@ impl LoadRecords {
         Self { path: dir.map(|dir| dir.join(FILE)), changing: Mutex::default() }
     }
 
-    /// Reads the records. If the file is missing or corrupt, images are merely kept for longer.
+    /// Reads the records. A missing or corrupt file counts as empty, which only means that old
+    /// images are kept for longer.
     pub(super) fn all(&self) -> Records {
         self.path.as_ref().and_then(|path| read_json(path).ok()).unwrap_or_default()
     }

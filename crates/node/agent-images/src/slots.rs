@@ -1,21 +1,21 @@
 //! Limits how many images each namespace pulls at a time. There is no limit for the whole node,
-//! because one namespace with a slow registry could use it up.
+//! because one namespace with a slow registry could then block the pulls of all other namespaces.
 
 use kontiki_base::keyed_semaphore::KeyedSemaphore;
 use tokio::sync::OwnedSemaphorePermit;
 
 /// How many missing images the pods of one namespace may pull at a time.
 pub(super) const PULLS_PER_NAMESPACE: usize = 8;
-/// The limit on an engine that downloads only a few layers at a time (usually three) across all
-/// pulls. Such an engine serves pulls in order, so this limit also bounds how many images another
-/// namespace has to wait for.
+/// The lower limit that applies if the container engine downloads only a few layers at a time
+/// (usually three) across all pulls. Such an engine serves pulls in order, so a long queue from one
+/// namespace would delay the pulls of other namespaces.
 pub(super) const PULLS_WITH_FEW_DOWNLOADS: usize = 2;
 
 #[derive(Default)]
 pub(super) struct PullSlots {
     by_namespace: KeyedSemaphore<String, PULLS_PER_NAMESPACE>,
     with_few_downloads: KeyedSemaphore<String, PULLS_WITH_FEW_DOWNLOADS>,
-    /// Lets one pod at a time wait for a slot, for each namespace and image.
+    /// A lock for each pair of namespace and image. Only the pod that has the lock may take a slot.
     turns: KeyedSemaphore<(String, String), 1>,
 }
 

@@ -1,4 +1,4 @@
-//! An image manager over the fake runtime, for unit tests.
+//! Builds an image manager that uses the fake container runtime, for unit tests.
 
 use std::sync::Arc;
 

@@ -4,6 +4,9 @@
 //! the same private range, and one private network may span several ranges. A node therefore tries
 //! the internal address first, and keeps it permanently once the tunnel has worked there.
 //!
+//! The node probes the other node in rounds. Each round sends one ping through the tunnel, and one
+//! ping directly to the internal address. The replies move the tunnel between these states:
+//!
 //! ```text
 //!  Private ◀─ the tunnel works ─ Internal ── nothing answers ──▶ External
 //!                                    ▲── the tunnel stays silent, or the internal address answers
@@ -11,11 +14,11 @@
 
 use std::net::Ipv4Addr;
 
-/// The rounds without any answer after which the internal address is given up.
+/// After this many rounds without any reply, the tunnel switches to the external address.
 const INTERNAL_ROUNDS: u32 = 2;
-/// The rounds without an answer after which the external address is given up. A tunnel only works
-/// while both ends make the same choice. One end therefore waits an extra round, or the two could
-/// keep switching and never agree.
+/// After this many rounds without a reply through the tunnel, the tunnel switches back to the
+/// internal address. A tunnel only works while both ends make the same choice. One end therefore
+/// waits an extra round. Otherwise both ends could keep switching at the same time and never agree.
 const EXTERNAL_ROUNDS: u32 = 8;
 
 /// A peer's address of the type `ExternalIP`.
@@ -50,13 +53,14 @@ pub(crate) struct Search {
     pub endpoint: Endpoint,
     n_silent: u32,
     has_worked_externally: bool,
-    /// Whether the tunnel failed at the internal address, although that answered pings and the
-    /// external address had worked. The answers then come from another machine, and are ignored.
+    /// Whether to ignore replies from the internal address, because they come from an unrelated
+    /// machine. This is assumed once the tunnel has worked at the external address, but has failed
+    /// at an internal address that answers pings.
     ignores_internal: bool,
 }
 
 impl Search {
-    /// Continues with the external address that an earlier agent has chosen.
+    /// Starts at the external address, which the agent had chosen before it restarted.
     pub fn external() -> Self {
         Self { endpoint: Endpoint::External, ..Self::default() }
     }
@@ -68,8 +72,9 @@ impl Search {
         let next = match self.endpoint {
             Endpoint::Private => Endpoint::Private,
             Endpoint::Internal if answers.tunnel => Endpoint::Private,
-            // The peer answers on the private network, so the tunnel's port is probably blocked.
-            // That is no reason to send the packets of pods over the public network.
+            // The peer answers pings on the private network, so a firewall probably blocks the
+            // tunnel's port. Keep the internal address, so that a wrong firewall rule does not move
+            // pod traffic to the public network.
             Endpoint::Internal if answers.internal && !self.has_worked_externally => {
                 self.n_silent = 0;
                 Endpoint::Internal
@@ -98,7 +103,7 @@ mod tests {
     use super::Endpoint::{External, Internal, Private};
     use super::*;
 
-    /// What works between two nodes.
+    /// A simulated network, described by which kinds of traffic get through between two nodes.
     #[derive(Clone, Copy, Default)]
     struct Network {
         private_tunnel: bool,

@@ -80,9 +80,10 @@ pub(crate) fn log_choice(data_dir: &Path) {
             tracing::info!(
                 reason,
                 dir = %private.join(name).display(),
-                "using a private CNI directory, so add-ons must be pointed at it. To use the \
-                 standard directory instead, remove the cause, delete {CHOICE_FILE} beside the \
-                 private directory, and restart the agent."
+                "this node uses a private CNI directory instead of the standard one, so CNI \
+                 add-ons must be configured with its path. To switch to the standard directory, \
+                 fix the problem given in `reason`, delete {CHOICE_FILE} next to the private \
+                 directory, and restart the agent."
             );
         }
     }

@@ -1,4 +1,5 @@
-//! Tests the network fence of a pod in a real kernel. The test needs root.
+//! Tests the firewall rules that cut a pod off from the network at a deadline (a fence). The test
+//! uses the real kernel, and needs root.
 
 #![cfg(system_tests)]
 

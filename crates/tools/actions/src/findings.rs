@@ -1,5 +1,5 @@
-//! Reads the leader's findings with `GET /findings`. The response only has the findings that the
-//! user may see.
+//! Reads findings with `GET /findings`. A finding is a problem that the health checks on the
+//! control plane's leader have detected. The response only has the findings that the user may see.
 
 use anyhow::{Context as _, Result};
 use kontiki_client::api::ApiClient;
@@ -12,7 +12,8 @@ use crate::explain::Cause;
 
 const PATH: &str = "/findings";
 
-/// The findings of the whole cluster; `None` if the replica's release keeps none.
+/// Returns the findings of the whole cluster, or `None` if the server is too old to report
+/// findings.
 pub async fn get(client: &ApiClient) -> Result<Option<Report>> {
     decode(&client.get(PATH).await?)
 }
@@ -40,9 +41,9 @@ pub async fn of_object(objects: &ObjectClient, object: &ObjectRef) -> Result<Vec
     Ok(findings)
 }
 
-/// Whether a finding says something that the causes from `explain` do not. The checks of workloads
-/// and routes use the same reasoning as `explain`, so their findings add nothing once `explain` has
-/// found a cause.
+/// Whether a finding is worth showing in addition to the `causes` that the `explain` module has
+/// found. The health checks of workloads and routes use the same logic as `explain`, so their
+/// findings add nothing once `explain` has found a cause.
 pub fn adds_to(finding: &Finding, causes: &[Cause]) -> bool {
     let is_shared = [Check::WORKLOADS, Check::JOBS, Check::PODS, Check::ROUTES];
     let is_shared = is_shared.contains(&finding.check);

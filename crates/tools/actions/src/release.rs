@@ -38,13 +38,14 @@ use crate::apply::target;
 use crate::undo::{ApplyId, Changed, ReleaseUndoer, RollbackOutcome, RollbackStep};
 use crate::workload::is_workload;
 
-/// The default limit for the rollout of each workload.
+/// The default timeout for the rollout of each workload.
 pub const TIMEOUT_SECONDS: u64 = 300;
 /// After a rollback, the previous release gets at least this long to become healthy, because its
 /// pods may have to start again.
 const MIN_RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Receives the lines for the user. They may contain any text of the cluster's objects and logs.
+/// A callback that shows one line of output to the user. A line may contain arbitrary text from the
+/// cluster's objects and logs.
 pub type Report<'a> = &'a dyn Fn(&str);
 
 pub struct Release {
@@ -52,9 +53,10 @@ pub struct Release {
     journal: Journal,
     /// A client whose writes are not recorded in the journal.
     objects: ObjectClient,
-    /// The limit for the rollout of each workload.
+    /// The timeout for the rollout of each workload.
     timeout: Duration,
-    /// The flags that select the cluster.
+    /// The command-line flags that select the cluster. They are repeated in the commands that
+    /// messages suggest.
     cluster_flags: Vec<String>,
 }
 
@@ -77,9 +79,9 @@ impl Release {
         ObjectClient::discover(Box::new(self.journal.clone()), self.objects.namespace.clone()).await
     }
 
-    /// Runs `apply`, which must write through [`Self::client`]. Succeeds once the changed workloads
-    /// and the workloads among `manifests` are healthy. From this call on, SIGINT and SIGTERM start
-    /// a rollback instead of ending the process.
+    /// Runs `apply`, which must write through [`Self::client`]. Succeeds once every workload that
+    /// `apply` has changed, and every other workload in `manifests`, is healthy. From this call on,
+    /// SIGINT and SIGTERM start a rollback instead of ending the process.
     pub async fn run(
         &self,
         (manifests, namespace): (&[Value], &str),
@@ -91,7 +93,10 @@ impl Release {
         let signals = async {
             first.await;
             let second = shutdown_signal()?;
-            report("Interrupted. A second signal exits without finishing the rollback.");
+            report(
+                "Interrupted. If you interrupt again, the command exits without finishing the \
+                rollback.",
+            );
             interrupted.notify_one();
             second.await;
             anyhow::Ok(())
@@ -116,8 +121,8 @@ impl Release {
         self.restore(&changes, id, report).await?;
         if !missing.is_empty() {
             bail!(
-                "the rollback is incomplete: the history has no change that you may see at the \
-                 revisions {missing}. All other changes were rolled back."
+                "the rollback is incomplete: the changes at the revisions {missing} are not in \
+                 the history, or you may not read them. All other changes were rolled back."
             );
         }
         report("The release was rolled back");
@@ -156,7 +161,7 @@ impl Release {
             }
             return checked;
         };
-        // Further sentences follow the reason, which may have a full stop of its own.
+        // Remove a final full stop from the reason, because the messages below add their own.
         let reason = failure.to_string().trim_end_matches('.').to_owned();
         if !matches!(failure, Failure::Interrupted) {
             // The rollback deletes the failed pods and their logs, so read the logs first.
@@ -237,8 +242,9 @@ impl Release {
             verdict = verdict => return verdict,
             Err(error) = applying => error,
         };
-        // Prefer the failure of a workload to the error of `apply`. If `apply` was waiting for that
-        // workload, its error refers to logs that the rollback deletes.
+        // If a workload has failed, report that failure instead of the error of `apply`. `apply`
+        // may have been waiting for that workload, and its error would then point the user to logs
+        // that the rollback deletes.
         watcher.set_subjects(self.journal.workloads());
         match watcher.poll().await {
             Err(failure @ Failure::Workload { .. }) => Err(failure),
@@ -288,7 +294,7 @@ impl Release {
 
     /// Takes the changes back, and waits until the restored workloads are healthy.
     async fn restore(&self, changes: &[Changed], id: &ApplyId, report: Report<'_>) -> Result<()> {
-        // The release may have defined new kinds.
+        // Run API discovery again, because the release may have added CustomResourceDefinitions.
         let namespace = self.objects.namespace.clone();
         let objects = ObjectClient::discover(Box::new(self.api.clone()), namespace)
             .await
@@ -303,8 +309,9 @@ impl Release {
         };
         let mut undoer = ReleaseUndoer::new(&objects, changes, self.timeout);
         undoer.restore_configuration(&mut on_step).await;
-        // Look for stale pods before the workloads are restored, so that the pods which the restore
-        // starts are not mistaken for stale ones.
+        // Look for stale pods, which started with a ConfigMap or Secret of the failed release. Do
+        // so before the workloads are restored, so that the new pods of the restored workloads are
+        // not mistaken for stale pods.
         let with_stale_pods = stale::find(&objects, changes).await;
         undoer.restore_workloads(&mut on_step).await;
         report("Data is never rolled back: volumes keep what the failed release wrote");
@@ -334,8 +341,8 @@ impl Release {
             .map_err(|it| anyhow!("the release was rolled back, but in the previous release, {it}"))
     }
 
-    /// The last sentence of an error message, which names the command that finishes the rollback.
-    /// It is empty if nothing was written.
+    /// Returns a sentence to append to an error message. It tells the user which command finishes
+    /// the rollback, and is empty if the release wrote nothing.
     fn hint(&self, id: &ApplyId) -> String {
         let command = self.undo_command(&["--failed"], id);
         command.map(|it| format!(". To finish the rollback, run: {it}")).unwrap_or_default()

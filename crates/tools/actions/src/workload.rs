@@ -1,7 +1,7 @@
 //! A typed view of the fields that workloads have in common, such as `replicas` and `template`.
 //!
-//! A custom kind may use the same field names with other types. A field of the wrong type reads as
-//! absent, and the other fields are still decoded.
+//! A custom resource may use the same field names with other types. A field of the wrong type is
+//! treated as missing, and the other fields are still decoded.
 
 use std::collections::BTreeSet;
 
@@ -44,7 +44,8 @@ pub(crate) struct Spec {
     pub update_strategy: Strategy,
     /// A label selector, or the plain map of labels that a ReplicationController has.
     pub selector: Value,
-    /// The pod template. It stays JSON, because a dry run has to send all of its fields.
+    /// The pod template. It is kept as raw JSON, so that no field is lost when the template is sent
+    /// to the server for a dry run.
     pub template: Value,
 }
 

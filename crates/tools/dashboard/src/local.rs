@@ -245,7 +245,8 @@ fn check_origin(headers: &HeaderMap) -> Result<(), Status> {
     if host.parse().is_ok_and(is_loopback) && headers.get(ORIGIN).is_none_or(is_own) {
         return Ok(());
     }
-    let message = "the dashboard only answers its own page, at 127.0.0.1 or localhost";
+    let message = "the dashboard only accepts requests from its own page, at 127.0.0.1 or \
+        localhost";
     Err(Status::new(Reason::Forbidden, message))
 }
 

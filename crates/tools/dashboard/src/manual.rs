@@ -1,5 +1,5 @@
-//! Renders the pages of the embedded manual as HTML, so that a finding can link to its page without
-//! Internet access.
+//! Renders the pages of the embedded manual as HTML, so that the dashboard can link from a reported
+//! problem to the manual without Internet access.
 //!
 //! The paths below `/dashboard/manual/` mirror `docs/`, without `.md`. The pages are served with
 //! the content security policy of the other assets, so they contain no inline script or style.
@@ -61,11 +61,13 @@ fn render_markdown(topic: &str, markdown: &str) -> String {
         }
         Event::End(TagEnd::Link) if is_link_dropped => None,
         Event::Start(Tag::Image { .. }) | Event::End(TagEnd::Image) => None,
-        // An aligned column would get an inline style.
+        // Remove the alignment of columns. It would be rendered as an inline style, which the
+        // content security policy forbids.
         Event::Start(Tag::Table(columns)) => {
             Some(Event::Start(Tag::Table(vec![Alignment::None; columns.len()])))
         }
-        // A block of HTML arrives line by line, so a comment can span several events.
+        // The parser emits a block of HTML line by line, so an HTML comment can span several
+        // events.
         Event::Html(text) | Event::InlineHtml(text) => {
             if is_in_comment || text.trim_start().starts_with("<!--") {
                 is_in_comment = !text.contains("-->");

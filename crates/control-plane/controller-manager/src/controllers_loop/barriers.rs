@@ -1,8 +1,9 @@
 //! Keeps a rollout from deleting old pods before the new pods receive traffic.
 //!
-//! A plan that deletes pods waits until the Services of those pods have been reconciled once more.
-//! The replacement pods are then in the EndpointSlices before any old pod is told to stop. A failed
-//! reconcile also ends the wait, so that a rejected EndpointSlice does not block rollouts forever.
+//! A plan is the set of writes that one reconcile produces. A plan that deletes pods waits until
+//! the Services of those pods have been reconciled once more. The replacement pods are then in the
+//! EndpointSlices before any old pod is told to stop. A failed reconcile also ends the wait, so
+//! that a rejected EndpointSlice does not block rollouts forever.
 
 use std::collections::{BTreeSet, HashMap};
 use std::convert::Infallible;
@@ -14,8 +15,8 @@ use tokio::sync::oneshot::{self, Receiver, Sender};
 use super::WorkItem;
 use super::pipeline::Priority;
 
-/// The waiting plans, by the key that they wait for. Dropping a sender wakes the plan that holds
-/// its receiver.
+/// The plans that are waiting, grouped by the work item whose reconcile they wait for. Dropping a
+/// sender wakes the plan that holds the matching receiver.
 #[derive(Default)]
 pub(super) struct Barriers {
     queued: HashMap<WorkItem, Vec<Sender<Infallible>>>,
@@ -40,7 +41,8 @@ impl Barriers {
     }
 }
 
-/// Returns the keys that must be reconciled before the plan of `item` is proposed.
+/// Returns the work items that must be reconciled before the plan of `item` may be written to the
+/// store.
 pub(super) fn prerequisites(view: &View<'_>, item: &WorkItem, plan: &Plan) -> BTreeSet<WorkItem> {
     if Priority::of(item) == Priority::Routing {
         return BTreeSet::new();

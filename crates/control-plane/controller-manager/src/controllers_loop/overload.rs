@@ -1,8 +1,8 @@
 //! Handles overload of the controllers: delays new rollouts, throttles Events, and exports the
 //! queue delay as a metric for the health checks.
 //!
-//! Each step of a rollout waits for its pods. Limiting the number of rollouts in progress therefore
-//! limits the work in every queue, including the queues of the scheduler and the nodes.
+//! A rollout only takes its next step when its new pods are ready. Starting fewer rollouts
+//! therefore reduces the work in every queue, including the queues of the scheduler and the nodes.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -23,7 +23,8 @@ const MAX_QUEUE_DELAY: Duration = Duration::from_millis(500);
 const ROLLOUTS_PER_CHECK: usize = 16;
 /// At least one rollout begins in each period of this length, however long the queues are.
 const STARVATION_PERIOD: Duration = Duration::from_secs(1);
-/// Events are throttled while any work has waited for this long, so a short burst loses no Events.
+/// Events are throttled while some work has been waiting for at least this long. The delay is long
+/// enough that a short burst of work loses no Events.
 const THROTTLE_DELAY: Duration = Duration::from_secs(10);
 
 /// Limits how fast new rollouts begin. All times are readings of the loop's monotonic clock.
@@ -35,7 +36,7 @@ pub(super) struct Rollouts {
     n_allowed: usize,
     released_at: Duration,
     next_check: Duration,
-    /// Whether any work was waiting at the last check.
+    /// Whether any work had waited for longer than `MAX_QUEUE_DELAY` at the last check.
     was_behind: bool,
 }
 
@@ -51,8 +52,9 @@ impl Rollouts {
         }
     }
 
-    /// Whether the plan begins a rollout that has to wait. If so, the caller drops the plan, and
-    /// the key is queued again when the rollout may begin.
+    /// Returns whether `plan`, the writes that a reconcile of `item` has produced, would begin a
+    /// rollout that has to wait. If so, the caller discards the plan, and `item` is queued again
+    /// when the rollout may begin.
     pub(super) fn defers(&mut self, item: &WorkItem, plan: &Plan) -> bool {
         if self.released.remove(item) || !plan.begins_rollout {
             return false;

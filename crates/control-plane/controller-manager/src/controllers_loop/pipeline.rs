@@ -1,6 +1,9 @@
-//! A pipeline holds the work of one priority, from its queue to its proposals in flight. The
-//! controllers that route traffic have a separate pipeline, so that they never wait behind
-//! rollouts.
+//! Tracks the controllers' work on its way to the store. A work item waits in a queue, and is then
+//! reconciled into a plan, which is a set of writes. The plan passes admission, and is finally sent
+//! to the replicated store in a Raft proposal.
+//!
+//! Each priority has its own pipeline of these stages, so that the controllers that route traffic
+//! never wait behind rollouts.
 
 use std::collections::VecDeque;
 use std::ops::{Index, IndexMut};
@@ -14,8 +17,9 @@ use crate::queue::{MAX_BLOCKED_PER_NAMESPACE, WorkQueue};
 
 /// The maximum number of proposals in flight.
 const MAX_IN_FLIGHT: usize = 4;
-/// The maximum number of plans that wait for admission, which may call slow webhooks. One namespace
-/// can fill at most half of this: its own limit, plus one batch by which it may exceed that limit.
+/// The maximum number of plans that wait for admission, which may call slow webhooks. A single
+/// namespace can use at most half of these places, because it exceeds `MAX_BLOCKED_PER_NAMESPACE`
+/// by at most one batch.
 pub(super) const MAX_ADMITTING: usize = 2 * (MAX_BLOCKED_PER_NAMESPACE + BATCH_SIZE);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -32,8 +36,8 @@ impl Priority {
 
 pub(super) struct Pipeline {
     pub(super) queue: WorkQueue<WorkItem>,
-    /// The plans that wait for a webhook, or for the Services of the pods that they delete (see
-    /// `barriers`).
+    /// The plans that are waiting for a webhook. A plan that deletes pods also waits here until the
+    /// Services of those pods have been reconciled (see `barriers`).
     pub(super) admitting: FuturesUnordered<BoxFuture<'static, Prepared>>,
     /// The plans that have finished waiting, but have not been proposed yet.
     pub(super) admitted: VecDeque<Prepared>,

@@ -1,4 +1,6 @@
-//! Proposes prepared plans. When the results arrive, marks the key of each plan as done or failed.
+//! Sends the controllers' writes to the replicated store as Raft proposals. The writes of one
+//! reconcile are called a plan, and one proposal can bundle several plans. When the results arrive,
+//! the work item of each plan is marked as done or as failed.
 
 use std::time::Duration;
 

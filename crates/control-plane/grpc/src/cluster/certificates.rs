@@ -96,7 +96,8 @@ pub(super) async fn rotate(
     consensus.read_barrier().await.map_err(unavailable)?;
     let proto::GetCertificatesResponse { step, behind, .. } = status(consensus, authority).await;
     if step != request.after {
-        let message = format!("after: the last step is {step:?}, not {:?}", request.after);
+        let message =
+            format!("after: the last step of the CA rotation is {step:?}, not {:?}", request.after);
         return Err(Status::bad_request(message));
     }
     if !request.force && !behind.is_empty() {
@@ -107,7 +108,8 @@ pub(super) async fn rotate(
         };
         let names = named.join(", ");
         let message = format!(
-            "{names}{rest} would be locked out: not all components have applied the last step yet"
+            "{names}{rest} would be locked out, because they have not applied the previous step \
+             of the CA rotation yet"
         );
         return Err(Status::new(Reason::Conflict, message));
     }

@@ -1,4 +1,4 @@
-//! Tests of what `kontiki.api.v2` adds.
+//! Tests of the calls and options that are new in `kontiki.api.v2`.
 
 use std::sync::Arc;
 
@@ -109,7 +109,8 @@ async fn logs_and_exec_need_the_rights_of_their_subresources() {
     assert!(error.message().contains(r#"cannot create resource "pods/exec""#), "{error}");
 }
 
-/// A source whose report has the most findings and the longest texts that a leader keeps.
+/// Returns the largest possible report of health problems: the maximum number of findings, each
+/// with texts of the maximum length.
 struct FullReport;
 
 impl FindingsSource for FullReport {

@@ -136,7 +136,8 @@ async fn get<T: DeserializeOwned>(transport: &Transport, url: &str) -> Result<(P
 
 impl Window {
     /// Picks a time in the window. The same certificate and window always give the same time, so
-    /// repeated polls and new leaders agree.
+    /// the renewal time does not change when the server is asked again, or when another replica
+    /// becomes the leader.
     fn choose(&self, id: &str) -> Option<u64> {
         let start_ms = time::parse(&self.start)?;
         let end_ms = time::parse(&self.end)?;

@@ -19,9 +19,11 @@ use tokio::time::{sleep, timeout};
 use super::challenges::{self, PROBE_INTERVAL};
 use crate::{Context, digest};
 
-/// Long enough for a challenge to reach the nodes, and for a new Ingress to get its addresses.
+/// The time limit of a self-check. It is long enough for a challenge to reach the nodes, and for a
+/// new Ingress to get its addresses.
 pub const TIMEOUT: Duration = Duration::from_secs(10);
-/// The time for one request, after which the next hosts get their turn.
+/// The timeout of one request. It is short, so that a host that does not answer cannot hold up the
+/// other hosts.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
 const MAX_CONCURRENT_HOSTS: usize = 16;
@@ -38,8 +40,8 @@ pub async fn resolve(host: String) -> Vec<IpAddr> {
     }
 }
 
-/// Returns the hosts through which this replica cannot reach the cluster. An ACME server may still
-/// be able to.
+/// Returns the hosts for which this replica could not fetch the dummy challenge. An ACME server may
+/// still be able to reach these hosts.
 pub async fn unreached(
     context: &Context,
     hosts: &BTreeSet<String>,
@@ -109,8 +111,8 @@ async fn probe<'a>(
 fn is_public(ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(v4) => {
-            // These ranges are, in order: "this network" with multicast and reserved addresses,
-            // carrier-grade NAT, IETF protocol assignments, and benchmarking.
+            // The four patterns match: 0.0.0.0/8 and the multicast and reserved addresses;
+            // carrier-grade NAT; IETF protocol assignments; and the range for benchmarking.
             let is_special = matches!(
                 v4.octets(),
                 [0 | 224.., ..] | [100, 64..=127, ..] | [192, 0, 0, _] | [198, 18 | 19, ..]

@@ -1,6 +1,6 @@
-//! Background jobs that find out whether an order is due sooner than planned. One job asks the ACME
-//! server for renewal times. The other repeats the self-check for hosts that have failed
-//! validation.
+//! Background jobs that find out whether a certificate should be ordered sooner than planned. One
+//! job asks the ACME server for renewal times. The other job looks at hosts that have failed
+//! validation. It repeats their self-check, which tests whether a host name leads to this cluster.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,15 +13,16 @@ use crate::secret::{self, State};
 
 /// The number of certificates that one job asks the server about.
 const MAX_ASKED: usize = 32;
-/// The interval between self-checks of a failing host is a tenth of the time since its first
-/// failure, clamped to this range. Checks must stay rare, because each one sends two changes to all
-/// nodes.
+/// The interval between self-checks of a failing host is a tenth of the time since the host first
+/// failed, clamped to this range. Checks must stay rare, because each check publishes a dummy
+/// challenge to all nodes and then withdraws it.
 const MIN_CHECK_INTERVAL_MS: u64 = 20_000;
 const MAX_CHECK_INTERVAL_MS: u64 = 10 * 60_000;
 
 impl Scheduler {
-    /// Starts a job that asks the ACME server at `directory` when to renew its certificates. The
-    /// job covers the certificates whose advice is missing or outdated.
+    /// Starts a job that asks the ACME server at `directory` when to renew the certificates that it
+    /// has issued. The job covers the certificates that the server was never asked about, or is due
+    /// to be asked about again.
     pub(super) fn ask_when_to_renew(&mut self, pass: &Pass, requests: &[Request], directory: &str) {
         if self.is_asking {
             return;
@@ -52,8 +53,9 @@ impl Scheduler {
         }));
     }
 
-    /// Starts the self-checks that are due, in the job slots that orders have left free. Returns
-    /// when the next check is due.
+    /// Starts the self-checks that are due. They share a limited number of job slots with
+    /// certificate orders, and only use the slots that are still free. Returns when the next check
+    /// is due.
     pub(super) fn check_failing_hosts(&mut self, pass: &Pass, requests: &[Request]) -> Option<u64> {
         let checks = requests.iter().filter_map(|request| {
             let progress = self.progress.get(&request.secret)?;

@@ -1,4 +1,5 @@
-//! Tests of the self-check, and of certificates with some hosts that do not lead to the cluster.
+//! Tests of certificates with some host names that do not lead to the cluster, and of the
+//! self-check that detects such names. Pebble is the ACME server of these tests.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -28,8 +29,9 @@ async fn moved_host_is_left_out_of_a_renewal_and_added_when_it_returns() {
     assert!(!fixture.certificate("a", "web").covers("b.test"));
     fixture.event_with("web NotIssued", "left out of the certificate: b.test").await;
 
-    // The clock is ahead of Pebble's, so each new certificate is immediately due for renewal, until
-    // the rate limit for duplicates stops the orders.
+    // The fixture's clock is ahead of Pebble's clock, so each new certificate is immediately due
+    // for renewal. The issuer keeps renewing until it reaches the rate limit for duplicate
+    // certificates.
     fixture.event_with("web NotIssued", "4 certificates were issued").await;
     fixture.moved.lock().clear();
     fixture.advance(Duration::from_secs(20));

@@ -1,5 +1,5 @@
-//! Tests of ACME Renewal Information (ARI). Pebble lacks ARI, so a proxy in front of Pebble adds
-//! it.
+//! Tests of ACME Renewal Information (ARI). Pebble, the ACME server of these tests, does not
+//! support ARI, so a proxy in front of Pebble adds that support.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -138,8 +138,9 @@ async fn certificate_is_renewed_when_the_server_suggests_it_and_names_its_predec
     fixture.event("web Issued", 2).await;
     assert_eq!(*proxy.replaced.lock(), [Value::Null, json!(first)]);
 
-    // A second question shows that the issuer has processed the first answer. That answer suggests
-    // a window after the certificate's expiry.
+    // The proxy suggests a renewal window that lies after the expiry of the second certificate. The
+    // test waits for repeated ARI requests, because each request proves that the issuer has
+    // processed the previous response.
     let second = id();
     let certificate = fixture.certificate("a", "web");
     let n_asked = || proxy.asked.lock().iter().filter(|it| **it == second).count();

@@ -1,4 +1,5 @@
-//! Tests that two namespaces share the issuer's job slots, using an ACME server that never answers.
+//! Tests that one namespace cannot use up the issuer's limit on concurrent certificate orders. The
+//! ACME server of this test never answers, so no order finishes.
 
 use serde_json::json;
 

@@ -13,7 +13,8 @@ use super::pebble::Pebble;
 use crate::cluster::secret_data;
 use crate::requests::CERT_MANAGER_CERTIFICATES;
 
-/// A Secret with a certificate of 90 days for `NAME.test`.
+/// Builds a Secret with a certificate for `{name}.test` that has a lifetime of 90 days and expires
+/// in `days_left` days.
 fn secret(fixture: &Fixture, name: &str, days_left: u32, annotations: Value) -> Value {
     let now = time::OffsetDateTime::UNIX_EPOCH + Duration::from_millis(fixture.unix_ms());
     let key = rcgen::KeyPair::generate().unwrap();

@@ -1,4 +1,5 @@
-//! Exports the blobs of an image that this node holds, in the format of a transfer.
+//! Exports the config and the layers of an image that this node stores for the cluster. The stream
+//! has the format of `kontiki_image_transfer`, in which images are sent between nodes.
 //!
 //! Uncompressed blobs are read directly from containerd's content store. In all other cases, the
 //! whole image is first saved to a temporary file in the node's data directory.
@@ -23,7 +24,8 @@ use crate::ImageManager;
 /// How long a saved image is kept after an export, because a backup asks for one blob at a time.
 const SAVED_IMAGE_TTL: Duration = Duration::from_secs(20);
 
-/// The image that was saved last, and the task that keeps it for a while.
+/// The image that was last saved to a temporary file, and the task that keeps that file alive until
+/// `SAVED_IMAGE_TTL` has passed.
 #[derive(Default)]
 pub(super) struct LastSaved(Mutex<Option<(Weak<SavedImage>, AbortOnDropHandle<()>)>>);
 
@@ -86,8 +88,8 @@ impl ImageManager {
     }
 }
 
-/// The blobs to export, in the order of a transfer. Returns `None` unless the runtime can read each
-/// of them directly in uncompressed form.
+/// Returns the blobs to export: first the config, and then the layers. Returns `None` unless the
+/// runtime can read each of them directly in uncompressed form.
 fn uncompressed_blobs(content: ImageContent, wanted: &Export) -> Option<Vec<Blob>> {
     let Blobs::Readable { config, layers } = content.blobs else {
         return None;
@@ -107,7 +109,7 @@ async fn entry(runtime: Arc<dyn Runtime>, blob: Blob) -> Result<ByteStream> {
     Ok(encode_blob(&blob.digest, blob.size, content))
 }
 
-/// Drops `guard` together with the stream.
+/// Keeps `guard` alive until the returned stream is dropped.
 fn holding(stream: ByteStream, guard: impl Send + 'static) -> ByteStream {
     let hold = move |chunk| {
         let _held = &guard;

@@ -1,5 +1,6 @@
-//! Checks that a pod only names cluster images of its own namespace, and asks a replica to send an
-//! image that this node lacks.
+//! Pulls cluster images, which the cluster keeps on its own nodes instead of in a registry. A pod
+//! may only use the cluster images of its own namespace. If this node lacks such an image, it asks
+//! a control-plane replica to send the image.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -36,9 +37,9 @@ impl Replica for ApiClient {
 }
 
 impl ImageRequest<'_> {
-    /// Rejects every reference to the cluster's registry host, except for images of the pod's own
-    /// namespace. This also rejects the nodes' internal tags, and other spellings of the host,
-    /// which the runtime would try to pull from a registry.
+    /// Rejects a reference whose registry is `HOST`, unless it names a cluster image of the pod's
+    /// own namespace. The nodes' internal tags are rejected too. So are other spellings of `HOST`,
+    /// such as one with a port, because the runtime would try to pull them from a real registry.
     pub(crate) fn check_namespace(&self) -> std::result::Result<(), ImageError> {
         let host = self.parts.registry.and_then(|it| it.split(':').next()).unwrap_or_default();
         if !host.eq_ignore_ascii_case(HOST) {
@@ -107,14 +108,16 @@ fn explain(code: StatusCode, body: &[u8]) -> String {
     let status: Status = kontiki_base::json::from_slice(body).unwrap_or_default();
     let message = status.message.unwrap_or_else(|| code.to_string());
     if is_unknown_path(code, &message) {
-        return "the control plane is too old to keep images. Finish upgrading the control plane."
+        return "the control plane is too old to serve the cluster's own images. Finish upgrading \
+            the control plane."
             .into();
     }
     message
 }
 
-/// Whether a response comes from a replica of an earlier release, which has no images API. Only the
-/// text distinguishes such a response from a current replica's errors.
+/// Whether a response comes from a replica of an earlier release, which has no images API. A
+/// current replica uses the same status codes for other errors, so the message has to be checked
+/// too.
 fn is_unknown_path(code: StatusCode, message: &str) -> bool {
     match code {
         StatusCode::FORBIDDEN => message.contains("cannot post path"),

@@ -1,7 +1,11 @@
-//! Receives cluster images: answers a replica's offer, and loads the transfer that follows.
+//! Receives cluster images, which the cluster keeps on its own nodes instead of in a registry. A
+//! control-plane replica first sends an *offer* that describes the image, and the node answers with
+//! the layers that it lacks. The replica then sends a *transfer*, a stream with those layers, which
+//! the node loads into its container runtime.
 //!
-//! A transfer may only omit layers that this node holds for the same namespace. Knowing the digest
-//! of another namespace's layer therefore does not give access to the files in it.
+//! A transfer may only omit layers that this node already stores for the same namespace. Knowing
+//! the digest of another namespace's layer therefore does not give access to the files in that
+//! layer.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +23,7 @@ use super::records::{Loaded, Pin, Record};
 use super::{Error, MAX_IMAGES_PER_NAMESPACE, Result};
 use crate::ImageManager;
 
-/// The maximum number of held images to search for layers that a new image can reuse.
+/// The maximum number of stored images that are searched for reusable layers.
 const MAX_SOURCES: usize = 16;
 /// A layer takes twice its size on disk, at least during a load, because the runtime stores both
 /// the blob and the unpacked files.
@@ -35,7 +39,8 @@ struct Reusable {
 }
 
 impl ImageManager {
-    /// Returns the layers that a transfer has to contain, each once and in the image's order.
+    /// Answers an offer with the layers that the transfer has to contain. They are in the image's
+    /// order, without duplicates.
     pub async fn offer(&self, image: &ClusterImage, offer: &Offer) -> Result<Missing> {
         let layers = &offer.description.layers;
         if layers.len() > MAX_LAYERS || !layers.iter().all(|it| is_digest(it)) {
@@ -98,9 +103,9 @@ impl ImageManager {
         Ok(HeldImage { image: image.clone(), description })
     }
 
-    /// Cleans up before a load. Removes the image's record in case the runtime has lost the image.
-    /// Removes the tag in case an earlier load was interrupted, because after a power cut Docker
-    /// would reuse the damaged layers.
+    /// Removes the remains of an earlier copy of the image before a load. A record remains if the
+    /// runtime has lost the image. A tag remains if an earlier load was interrupted. That tag must
+    /// be removed, because a power cut may have damaged the layers, and Docker would reuse them.
     async fn remove_remains(&self, image: &ClusterImage, tag: &str) -> Result<()> {
         if self.cluster.records.get(image).is_some() {
             self.cluster.records.set(image, None).await.map_err(Error::Record)?;
@@ -119,8 +124,8 @@ impl ImageManager {
                 node: format!("linux/{}", architecture()),
             });
         }
-        // Count the records first, which is cheap. They include images that the runtime has lost,
-        // so ask the runtime before refusing.
+        // Count the records first, which is cheap. That count may be too high, because the runtime
+        // may have lost some of the recorded images. So ask the runtime before refusing the image.
         if self.cluster.records.of_namespace(image.namespace()).len() >= MAX_IMAGES_PER_NAMESPACE {
             let mut held = self.held_images().await?.items;
             held.retain(|it| it.image.namespace() == image.namespace());
@@ -131,9 +136,9 @@ impl ImageManager {
         Ok(())
     }
 
-    /// Avoids a transfer by tagging the offered image if the runtime already has it. This is only
-    /// done if the namespace's pods could run that image anyway. Returns whether the node now holds
-    /// the image.
+    /// Avoids a transfer if the runtime already has the offered image, by tagging and recording the
+    /// existing image. This is only done if the namespace's pods could run that image anyway.
+    /// Returns whether the node now stores the image for the cluster.
     async fn adopt(&self, image: &ClusterImage, offer: &Offer) -> Result<bool> {
         let config_digest = format!("sha256:{}", image.id());
         let id = offer.engine_id.as_ref().filter(|id| is_digest(id)).unwrap_or(&config_digest);
@@ -215,8 +220,8 @@ fn common_prefix(a: &[String], b: &[String]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
-/// Returns the layers of a held image that the archive of a new image can omit, by diff id.
-/// `wanted` lists the layers of the new image.
+/// Returns the layers that the archive of a new image can omit, because the stored image `content`
+/// provides them. Each layer comes with its diff id. `wanted` lists the layers of the new image.
 fn shared_layers(
     content: ImageContent,
     loaded: Option<&Loaded>,
@@ -227,8 +232,9 @@ fn shared_layers(
     let describe = |(index, diff_id): (usize, &String)| {
         let size = sizes.and_then(|sizes| sizes.get(index)).copied();
         let layer = match &content.blobs {
-            // This store only skips a layer if the layers below it match too. A layer that the new
-            // image repeats further up must therefore be sent again. The store ignores the size.
+            // Docker's classic image store only reuses a layer if all layers below it match too. If
+            // the new image contains the same layer again above the matching part, that layer must
+            // be sent. This store ignores the size in the descriptor.
             Blobs::Unpacked => (index < n_common && !wanted[n_common..].contains(diff_id))
                 .then(|| Descriptor::layer(diff_id, size.unwrap_or(0))),
             Blobs::Hidden => size.map(|size| Descriptor::layer(diff_id, size)),

@@ -1,4 +1,5 @@
-//! The file in which a node records the images that it holds for its cluster.
+//! Reads and writes the file that lists the container images which this node stores for the
+//! cluster.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
@@ -18,10 +19,10 @@ const FILE: &str = "cluster-images.json";
 #[derive(Serialize, Deserialize)]
 pub(super) struct Record {
     pub description: Description,
-    /// `None` for an image that the runtime already had.
+    /// `None` if the image was not loaded from a transfer, because the runtime already had it.
     pub loaded: Option<Loaded>,
-    /// A transfer that needs the image's layers holds this lock for reading. A removal holds it for
-    /// writing.
+    /// A transfer of an image to or from this node takes the read lock if it needs this image's
+    /// layers. The removal of this image takes the write lock.
     #[serde(skip)]
     lock: Arc<RwLock<()>>,
 }
@@ -58,8 +59,8 @@ pub(super) struct Records {
 }
 
 impl Records {
-    /// Reads the records. A corrupt file counts as empty: replicas then see that the node has no
-    /// images, and send them again.
+    /// Reads the records. A corrupt file counts as empty. The control plane then sees that the node
+    /// has no images, and sends the images again.
     pub fn read(dir: Option<&Path>) -> Self {
         let path = dir.map(|dir| dir.join(FILE));
         let all = path.as_ref().and_then(|path| read_json(path).ok()).unwrap_or_default();

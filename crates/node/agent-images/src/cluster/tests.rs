@@ -1,4 +1,5 @@
-//! Tests of cluster images: transfers between nodes, isolation of namespaces, pulls and removal.
+//! Tests of cluster images, which the cluster keeps on its own nodes instead of in a registry. They
+//! cover transfers between nodes, the isolation of namespaces, pulls and removal.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -13,7 +13,8 @@ use crate::ImageManager;
 /// Tracks when images were last in use. All times are on the monotonic clock.
 #[derive(Default)]
 pub(super) struct AgeLimit {
-    /// The time of the first check. Any image may have been in use until then.
+    /// The time of the first check. Earlier use is unknown, so every image counts as used at this
+    /// time.
     began_ms: Option<u64>,
     next_check_ms: u64,
     /// When each image was last seen in use, by id. The records of pulled images are not enough,
@@ -51,9 +52,9 @@ impl AgeLimit {
     }
 }
 
-/// The ids of the images that the node needs, that pods name, or that containers run. Containers
-/// are checked separately, because a tag may have moved to another image since a container was
-/// created.
+/// Returns the ids of the images in use: the images that the node itself needs, the images in pod
+/// specs, and the images of existing containers. The pod specs are not enough, because a tag may
+/// have moved to another image since a container was created.
 async fn in_use(images: &ImageManager) -> Result<BTreeSet<String>> {
     let mut ids: BTreeSet<String> = images.users().await?.into_keys().collect();
     let containers = images.runtime.list(images.node.label_selector()).await?;

@@ -87,7 +87,7 @@ pub async fn ensure(
         return Ok(());
     };
     let consequence = match programs::nft(&destinations).await {
-        Ok(()) => "Pods can use other pods' addresses. Upgrade nftables and the kernel.",
+        Ok(()) => "Pods can spoof the addresses of other pods. Upgrade nftables and the kernel.",
         Err(_) => "Pods can bypass NetworkPolicies. Use a kernel with CONFIG_NF_TABLES_BRIDGE.",
     };
     problems.push(format!("failed to install the bridge filter: {error}. {consequence}"));

@@ -1,9 +1,10 @@
-//! Cuts a pod off from the network at a deadline, even if the agent has died by then.
+//! Fences a pod: installs firewall rules that cut the pod off from the network at a deadline, even
+//! if the node's agent has died by then.
 //!
 //! The rules are in the pod's own network namespace, so that a reload of the machine's firewall
 //! does not remove them. They check both the timeout of an nftables set and the wall clock, because
-//! neither is enough alone. The timeout does not notice that the agent or the machine was
-//! suspended, and the wall clock can be set back.
+//! neither is enough alone. The timeout ends too late if the machine was suspended, or if the agent
+//! was paused before it installed the rules. The wall clock can be set back.
 
 use std::fmt::Write as _;
 use std::path::Path;

@@ -39,7 +39,8 @@ pub async fn ensure(namespace: &Path, pod: Ipv4Addr, server: Ipv4Addr) -> Result
             .build();
         let added = handle.route().add(route).replace().execute().await;
         check(added, &[], format!("a pod's route to {ADDRESS}"))?;
-        // The program inherits the network namespace of this thread.
+        // The `nft` process inherits this thread's network namespace, so the rules apply to the
+        // pod.
         programs::nft(&rules(server)).await
     })
     .await

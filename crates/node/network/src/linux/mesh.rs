@@ -210,7 +210,10 @@ impl Mesh {
 
         let guard = self.guard(network, &tunnels.announcement, &ipv4);
         if let Err(error) = guard.ensure(&self.names, network).await {
-            problems.push(format!("the tunnels are not protected against other senders: {error}"));
+            problems.push(format!(
+                "failed to install the firewall rules that keep outsiders from \
+                sending packets into the tunnels between nodes: {error}"
+            ));
         }
         let devices = self.update_tunnels(&node, tunnels, &in_use, limits, problems).await;
         let has_routes = ipv4.has_routes() || ipv6.as_ref().is_some_and(Family::has_routes);
@@ -249,7 +252,8 @@ impl Mesh {
         for in_use in found {
             match in_use {
                 Ok(in_use) => self.endpoints.lock().adopt(&in_use),
-                Err(error) => tracing::warn!(%error, "failed to read where the tunnels lead"),
+                Err(error) => tracing::warn!(%error, "failed to read the peer addresses of the \
+                    existing tunnels"),
             }
         }
     }

@@ -157,9 +157,9 @@ impl Linux {
         if self.is_built_in() {
             tracing::warn!(
                 pod = %format_args!("{}/{}", attachment.pod_namespace, attachment.pod_name),
-                "another network's CNI plugin has connected a pod. Remove that network's \
-                 configuration, and delete the pod. To use the other network instead, add \
-                 `pod-network` to the setting `disable`."
+                "a pod was set up by another CNI plugin, although the built-in pod network is \
+                 enabled. Remove the other plugin's configuration, and delete the pod. To use \
+                 the other plugin instead, add `pod-network` to the setting `disable`."
             );
         }
         self.ipam.lock().adopt(&attachment.pod_uid, address);

@@ -21,7 +21,7 @@ fn queries_reach_the_server_from_the_pods_address_without_an_agent() {
     };
     let pods =
         vec![attachment(2, &processes[0], Some(GATEWAY)), attachment(3, &processes[1], None)];
-    // The second round simulates a restarted agent.
+    // Connect the pods twice. The second time simulates a restarted agent.
     for pods in [pods.clone(), pods] {
         machine.run(move || connect(pods)).join().unwrap();
     }

@@ -12,11 +12,12 @@ use kontiki_network::{
 use crate::cluster::{Node, Switch, assert_reaches, configure_all};
 use crate::{Machine, alone, must};
 
-/// Far more rounds of pings than the nodes need.
+/// Limits how often a test polls the nodes. Each poll sends a round of pings, and the nodes need
+/// far fewer rounds to connect.
 const MAX_ROUNDS: usize = 200;
 
-/// A machine at `192.0.2.N` in a private network of its own, whose router maps `198.51.100.N` to
-/// it.
+/// Creates a private network with one machine at `192.0.2.N`, and a router that translates the
+/// public address `198.51.100.N` to that machine. Returns the router and the machine.
 fn behind_nat(internet: &Machine, n: u8) -> [Machine; 2] {
     let [router, machine] = ["natr", "natm"].map(|role| Machine::new(&format!("{role}{n}")));
     let private = format!("192.0.2.{n}");
@@ -63,8 +64,8 @@ fn poll([first, second]: [&Node; 2]) {
     }
 }
 
-/// Whether a node uses the external addresses of its peers. Its rules accept VXLAN from the
-/// addresses to which it sends.
+/// Whether a node uses the external addresses of its peers. The node's nftables rules show this,
+/// because they accept VXLAN packets from the same addresses that its tunnels send to.
 fn uses_external_address(machine: &Machine, node: &Node) -> bool {
     machine.output(&format!("nft list table inet kontiki_{}", node.hash())).contains("198.51.100.")
 }

@@ -43,14 +43,16 @@ pub async fn explain(reader: &Reader<'_>, autoscaler: &HorizontalPodAutoscaler) 
     let current = status.and_then(|it| it.current_replicas).unwrap_or(0);
     // Without metrics, the desired number has never been computed, or is out of date.
     let desired = match status {
-        Some(status) if is_active => format!(" and wants {}", status.desired_replicas),
+        Some(status) if is_active => {
+            format!(", and the desired number is {}", status.desired_replicas)
+        }
         _ => String::new(),
     };
     let min = spec.min_replicas.unwrap_or(1);
     let max = spec.max_replicas;
     let state = format!(
-        "horizontalpodautoscalers/{name} scales {kind} {target_name} from {min} to {max} pods. \
-         The target has {current}{desired}."
+        "horizontalpodautoscalers/{name} scales {kind} {target_name} between {min} and {max} \
+         pods. The current number is {current}{desired}."
     );
     Explanation::of_state(state, causes)
 }

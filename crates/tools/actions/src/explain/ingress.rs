@@ -136,7 +136,7 @@ fn hops(
             match policy {
                 _ if addresses.is_empty() => trace.stop(STAGE, "The Ingress has no address."),
                 Some(policy) if policy.is_closed && references.is_complete => {
-                    trace.stop(STAGE, "The Ingress is closed, and answers 503.");
+                    trace.stop(STAGE, "The Ingress is closed: it refuses all requests with 503.");
                 }
                 Some(policy) if policy.restricts_access() => trace.unknown(
                     STAGE,

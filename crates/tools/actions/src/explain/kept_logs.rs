@@ -1,5 +1,6 @@
-//! Adds the logs that nodes keep after a pod has ended to an explanation. They show why a pod
-//! failed when the pod or its containers no longer exist.
+//! Adds the logs of ended pods to the explanation of why an object is unhealthy. A node keeps the
+//! end of a pod's logs after the pod has ended. These "kept logs" show why a pod failed, even if
+//! the pod or its containers no longer exist.
 
 use std::time::Duration;
 
@@ -26,20 +27,22 @@ const WORKLOADS: [&str; 6] =
 /// Failures older than this are ignored, because they say little about a workload that keeps
 /// replacing its pods.
 const RECENT_MS: u64 = 24 * 3_600_000;
-/// The API server has a shorter timeout for the nodes, so this one only expires if the API server
-/// itself does not respond.
+/// The timeout for reading kept logs. The API server gives up on an unresponsive node sooner, so
+/// this timeout only expires if the API server itself does not respond.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Selects the kept pods that could explain an object.
+/// The criteria for finding an ended pod whose kept logs could explain the state of an object.
 #[derive(Default)]
 struct Search {
     pod: Option<String>,
     /// As `Kind/NAME`.
     workload: Option<String>,
-    /// Older pods belong to an earlier run, or to an earlier object of the same name.
+    /// Pods that were created before this time are ignored. They belong to an earlier run, or to an
+    /// earlier object of the same name.
     min_created_ms: u64,
     min_ended_ms: u64,
-    /// Whether to accept a pod that was stopped by its deletion, as happens after a Job's deadline.
+    /// Whether to also accept a pod that did not fail, but was stopped because it was deleted. That
+    /// happens when a Job exceeds its deadline.
     takes_stopped: bool,
 }
 
@@ -60,7 +63,8 @@ impl Search {
     }
 }
 
-/// Adds the kept log of an object's last failed pod, unless a cause already has a log.
+/// Adds a cause with the kept log of the object's last failed pod to `explanation`. Does nothing if
+/// the explanation already shows a log.
 pub async fn add_cause(
     objects: &ObjectClient,
     reader: &Reader<'_>,
@@ -138,7 +142,9 @@ async fn last_run(reader: &Reader<'_>, cron_job: &CronJob) -> Option<Search> {
     if let Some((job, _)) = failed_run(cron_job, &jobs) {
         return Some(Search::of_failed_job(job));
     }
-    // A history limit or a time to live may have deleted the Job too.
+    // No failed Job was found, but the CronJob's history limit or `ttlSecondsAfterFinished` may
+    // have deleted that Job. Search for the pods of the last scheduled run, unless that run is
+    // active, has succeeded, or still has its Job.
     let status = cron_job.status.as_ref()?;
     let scheduled_ms = unix_ms(status.last_schedule_time.as_ref())?;
     let last_other_ms = jobs.last().and_then(created_ms);
@@ -168,7 +174,9 @@ async fn find(
         let Some(pod) = best else {
             if list.missing_nodes > 0 {
                 let n_nodes = list.missing_nodes;
-                reader.add_note(format!("kept logs were not read from {n_nodes} of the nodes"));
+                reader.add_note(format!(
+                    "the logs of ended pods could not be read from {n_nodes} of the nodes"
+                ));
             }
             return Ok(None);
         };
@@ -208,7 +216,7 @@ fn describe(namespace: &str, pod: &KeptPod, now_ms: u64) -> Cause {
     let code = run.exit_code;
     let outcome = match (pod.reason.as_str(), run.has_failed) {
         ("", true) if run.is_out_of_memory => "ran out of memory".to_owned(),
-        ("", false) if code != 0 => format!("was stopped with its pod, with code {code}"),
+        ("", false) if code != 0 => format!("exited with code {code} when the pod was stopped"),
         ("", _) => format!("exited with code {code}"),
         (reason, _) => format!("was ended by its node: {reason}"),
     };

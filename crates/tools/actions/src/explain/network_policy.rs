@@ -165,7 +165,8 @@ async fn check_proxy(
     }
     let Some(nodes) = reader.list::<Node>("/api/v1/nodes", &format!("?limit={MAX_NODES}")).await
     else {
-        let message = "No policy names the proxy, so requests through other nodes may be blocked.";
+        let message = "No NetworkPolicy admits the ingress proxy by its labels, so requests that \
+            arrive at other nodes may be blocked.";
         trace.unknown(STAGE, message);
         return;
     };

@@ -22,8 +22,8 @@ pub(crate) async fn lacks_configuration(objects: &ObjectClient, pod: &Pod) -> bo
     causes.iter().any(|it| it.is(CONFIGURATION_MISSING))
 }
 
-/// Explains a failed rollout. `suspect` is the new pod that is most likely at fault. Without one,
-/// the workload itself is explained.
+/// Explains a failed rollout. `suspect` is the new pod that is most likely at fault. If `suspect`
+/// is `None`, the workload itself is explained.
 pub(crate) async fn failed_rollout(
     objects: &ObjectClient,
     workload: &Value,
@@ -54,8 +54,8 @@ async fn pod_causes(reader: &Reader<'_>, pod: &Pod) -> Vec<Cause> {
     if causes.iter().any(|it| !it.log.is_empty()) {
         return causes;
     }
-    // The causes have no log: the container run that they refer to may not have logged yet, or its
-    // log is gone. Take the log of the least healthy container instead.
+    // None of the causes includes a log. The container may not have logged anything yet, or its log
+    // may be gone. Show the log of the least healthy container instead.
     let started = container_statuses(pod).iter().filter(|it| it.container_id.is_some());
     if let Some(status) = started.max_by_key(|it| (!it.ready, it.restart_count)) {
         let mut log = reader.log(pod, &status.name, false).await;
@@ -74,8 +74,8 @@ async fn pod_causes(reader: &Reader<'_>, pod: &Pod) -> Vec<Cause> {
     causes
 }
 
-/// Explains a workload without a suspect pod. Its pods were either never created, or are gone and
-/// may have left a kept log.
+/// Explains a workload that has no pod to blame. Either its pods were never created, or they have
+/// been deleted. A node may still have the logs of a deleted pod.
 async fn workload_causes(
     objects: &ObjectClient,
     workload: &Value,

@@ -158,7 +158,7 @@ fn status_causes(
     has_backends: bool,
 ) -> Vec<Cause> {
     if parents.is_empty() {
-        let cause = Cause::new(format!("No Gateway has taken up {kind} {name}."));
+        let cause = Cause::new(format!("No Gateway has reported a status for {kind} {name}."));
         return vec![
             cause.remedy("Compare the route's `parentRefs` with `kubectl get gateways -A`."),
         ];

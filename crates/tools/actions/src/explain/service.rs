@@ -169,7 +169,10 @@ impl Inspected {
             Endpoints::Addresses(n_ready) => {
                 match n_ready {
                     Some(0) => trace.stop(STAGE, "The Service has no ready endpoints."),
-                    Some(_) => trace.unknown(STAGE, "Endpoints without a selector are not tried."),
+                    Some(_) => trace.unknown(
+                        STAGE,
+                        "The Service has no selector, so its endpoints are not tried.",
+                    ),
                     None => trace.unknown(STAGE, "The endpoints cannot be read."),
                 }
                 return Vec::new();

@@ -95,8 +95,8 @@ impl Forecast {
         let mut quotas = quotas(objects, notes).await;
         let mut admission = Admission::read(objects, changes).await;
         if admission.is_partial && changes.iter().any(|it| !it.is_checked) {
-            let note = "some classes or LimitRanges cannot be listed, so the forecast lacks their \
-                defaults";
+            let note = "some classes or LimitRanges cannot be listed, so the prediction ignores \
+                the default values that they would add";
             notes.push(note.to_owned());
         }
         let written = forecast.written(changes, &admission, &mut quotas);

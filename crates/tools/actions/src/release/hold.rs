@@ -1,9 +1,9 @@
 //! Slows down the rolling update of pods that have no readiness probe. Such a pod is ready as soon
 //! as it starts, so all old pods would be gone before the first new one crashes.
 //!
-//! The hold is a temporary `minReadySeconds`, which the workload keeps until its rollout has
-//! succeeded. That field is not part of the pod template, so setting or removing it replaces no
-//! pod.
+//! The slowdown is called a hold. It is a temporary `minReadySeconds`, which the workload keeps
+//! until its rollout has succeeded. That field is not part of the pod template, so setting or
+//! removing it does not replace any pods.
 
 use anyhow::Result;
 use bytes::Bytes;
@@ -15,8 +15,9 @@ use super::watch::MONITOR;
 use crate::undo::marks::HELD;
 use crate::workload::{Spec, is_workload};
 
-/// The time for which pods are monitored, plus two seconds for the rounding of timestamps and for
-/// the delay of a node's report.
+/// The value of the temporary `minReadySeconds`. It is the time for which new pods are watched for
+/// crashes, plus two seconds to allow for rounded timestamps and for a late status report from the
+/// node.
 const HOLD_SECONDS: u64 = MONITOR.as_secs() + 2;
 
 /// Whether this object can have a rolling update, and so may need a hold.

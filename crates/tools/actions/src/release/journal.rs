@@ -1,6 +1,8 @@
-//! A transport that records each object before and after a write, so that a release can be rolled
-//! back. The cluster's history is not enough for that: not every API server keeps one, and the
-//! journal also knows the writes whose response was lost.
+//! An API transport that records each object before and after a write, so that a release (all
+//! writes of one `apply` or `compose up`) can be rolled back.
+//!
+//! The object history that the cluster keeps cannot replace this journal. Not every API server
+//! keeps a history, and only the journal knows about writes whose response was lost.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -171,7 +173,7 @@ impl Transport for Journal {
     }
 }
 
-/// The object in a response; `None` if it is gone, or about to be.
+/// Returns the object in a response, or `None` if the object does not exist or is being deleted.
 fn existing(response: &Response) -> Result<Option<Value>> {
     if response.code == 404 {
         return Ok(None);
@@ -179,8 +181,8 @@ fn existing(response: &Response) -> Result<Option<Value>> {
     Ok(Some(response.json()?).filter(|it| !Meta::new(it).is_deleting()))
 }
 
-/// Whether the object is a pod with an owner. A release only writes such a pod to start or stop its
-/// containers, so the write is not recorded.
+/// Whether the object is a pod with an owner. Writes to such pods are not recorded, because a
+/// release only uses them to start or stop containers.
 fn is_controlled_pod(object: &Value) -> bool {
     object["kind"] == "Pod" && !Meta::new(object).owners().is_empty()
 }

@@ -1,4 +1,5 @@
-//! Repeats requests during an outage of the API, so that the outage does not fail a release.
+//! Retries requests while the API server is unavailable, so that a short outage does not cause a
+//! deployment to fail and be rolled back.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +14,7 @@ use kontiki_client::api::Transport;
 use kontiki_client::https::Response;
 use tokio::time::{Instant, timeout};
 
-/// How long a request is repeated.
+/// A request is retried for at most this long.
 pub const MAX_OUTAGE: Duration = Duration::from_secs(120);
 /// Requests need a timeout, because a server that loses power or its network does not close its
 /// connections.

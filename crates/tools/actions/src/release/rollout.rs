@@ -29,11 +29,11 @@ pub(super) struct Rollout {
     revision: Revision,
 }
 
-/// Tells the pods of a workload's current template from the others.
+/// Identifies the pods that were created from a workload's current template.
 enum Revision {
     /// The controller has not seen the template yet.
     Unknown,
-    /// The pods have this label and value.
+    /// The current pods have this label and value.
     Label(&'static str, String),
     /// The workload is a Job. Its template is immutable, so all pods are current.
     Only,
@@ -92,8 +92,9 @@ fn new_set<'a>(deployment: &Value, sets: &'a [Value]) -> Option<&'a Value> {
         }
         own == template
     };
-    // A ReplicaSet that an earlier version stored may lack a default, so that no template is equal.
-    // Fall back to the newest ReplicaSet if the Deployment has updated pods.
+    // A ReplicaSet that an earlier version of Kontiki stored may lack a default value, so its
+    // template may differ from the Deployment's template. If no template matches but the Deployment
+    // reports updated pods, use the newest ReplicaSet.
     let revision =
         |set: &&Value| Meta::new(set).annotation(DEPLOYMENT_REVISION)?.parse::<u64>().ok();
     let exists = Status::of(deployment).updated_replicas > 0;
@@ -152,7 +153,7 @@ impl Rollout {
         ordinal.is_some_and(|it| it < end)
     }
 
-    /// Why the controller does not roll the workload out, if it does not.
+    /// Returns the reason why the controller will not roll out the workload, or `None` if it will.
     pub fn pause(&self) -> Option<&'static str> {
         if self.spec.paused || self.spec.suspend {
             return Some("it is paused or suspended");
@@ -163,7 +164,8 @@ impl Rollout {
         (self.spec.update_strategy.type_ == "OnDelete").then_some("its strategy is OnDelete")
     }
 
-    /// Whether all pods that the controller is going to replace are new and available.
+    /// Whether the rollout has finished: the controller has replaced every pod that it is going to
+    /// replace, and the new pods are available.
     pub fn is_complete(&self) -> bool {
         let spec = &self.spec;
         let status = &self.status;
@@ -192,8 +194,8 @@ impl Rollout {
     }
 }
 
-/// Whether the workload owns the pod. Its selector may also match the pods of other workloads, and
-/// pods without an owner.
+/// Whether the workload owns the pod. The workload's selector is not enough to decide that, because
+/// it may also match the pods of other workloads, and pods without an owner.
 fn is_owned(pod: &Pod, workload: &Value) -> bool {
     let meta = Meta::new(workload);
     // A ReplicaSet is named after its Deployment, followed by a hash. A long name is truncated.

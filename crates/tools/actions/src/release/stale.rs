@@ -1,5 +1,6 @@
-//! Finds stale pods after a rollback: pods that started with a ConfigMap or Secret of the failed
-//! release. They have the previous template, so no controller replaces them.
+//! Finds stale pods after a failed release has been rolled back. A pod is stale if it started with
+//! a ConfigMap or Secret of the failed release. Such a pod already has the restored pod template,
+//! so no controller replaces it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

@@ -1,5 +1,5 @@
-//! Tests of releases against a fake server. The name of a workload's image decides how its pod
-//! behaves.
+//! Tests of `--rollback-on-failure` against a fake API server. The name of a workload's image, such
+//! as `crashing`, decides how the server simulates its pod.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ struct Store {
     /// The objects by path, each with the time of its last write.
     objects: BTreeMap<String, (Value, Instant)>,
     revision: u64,
-    /// The method and the last segments of the path of each write.
+    /// A log of all writes, with entries such as `PUT configmaps/web`.
     writes: Vec<String>,
     outage: Option<Range<Instant>>,
 }

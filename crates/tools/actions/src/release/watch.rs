@@ -32,15 +32,17 @@ const MAX_CRASHES: i32 = 3;
 /// For this long, crashes are ignored while another workload is still starting. The crashing
 /// program may be waiting for that workload, such as a database.
 const DEPENDENCY_GRACE: Duration = Duration::from_secs(60);
-/// How long a pod may lack its image or configuration. A node tries a pull again after 10 seconds.
+/// A pod counts as failed once it has lacked its image or configuration for this long. That leaves
+/// time for a second pull, which a node tries after 10 seconds.
 const BLOCKED_GRACE: Duration = Duration::from_secs(20);
-/// How long a container may stay exited. A container may have exited before the release, and
-/// `compose up` is about to start it again.
+/// A pod counts as failed once a container has been in the state `Exited` for this long. The delay
+/// is needed because the container may have exited before the release, in which case `compose up`
+/// is about to restart it.
 const EXIT_GRACE: Duration = Duration::from_secs(3);
 /// The maximum number of workloads whose failure is explained.
 const MAX_EXPLAINED: usize = 3;
-/// Limits the explanation of a failure, which delays the rollback. It reads logs from nodes, which
-/// may not respond.
+/// The time limit for explaining a failure. The rollback waits for the explanation, which reads
+/// logs from nodes that may not respond.
 const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, thiserror::Error)]
@@ -67,12 +69,12 @@ impl Failure {
 pub(super) enum Mode {
     /// The workloads of a new release.
     Release,
-    /// Workloads that the release has not changed. A pod that has never restarted need not run for
-    /// [`MONITOR`] first.
+    /// Workloads that the release has not changed. Their pods count as healthy without first
+    /// running for [`MONITOR`], unless they have restarted.
     Unchanged,
     /// Workloads that a rollback has restored. Crashes are ignored, because a pod may need another
-    /// workload that is not back yet. Pods of the failed release that no controller replaces are
-    /// deleted.
+    /// workload that is not back yet. If the failed release has left pods that no controller will
+    /// replace, the watcher deletes them.
     Recovery,
 }
 
@@ -81,7 +83,8 @@ pub(super) enum Mode {
 pub(super) struct Subject {
     pub path: String,
     pub title: String,
-    /// Whether the workload has a [`hold`](super::hold).
+    /// Whether the workload has a temporary `minReadySeconds` that slows down its rollout (see
+    /// [`hold`](super::hold)).
     pub is_held: bool,
     /// Whether the workload is a Job with `ttlSecondsAfterFinished`.
     pub has_ttl: bool,
@@ -121,14 +124,15 @@ struct Progress {
 struct PodProgress {
     /// The number of crashes at the last poll; `None` before the first.
     n_crashes: Option<i32>,
-    /// The number of crashes that do not count.
+    /// The number of crashes that do not count toward [`MAX_CRASHES`], because they happened before
+    /// the first poll or while crashes were ignored.
     n_excused: i32,
     first_crash: Option<Duration>,
     /// Since when the pod has run without a crash; `None` while no container runs.
     running_since: Option<Duration>,
     /// Since when the pod has been unable to start a container.
     blocked_since: Option<Duration>,
-    /// Since when a container has stayed exited.
+    /// When a container was first seen to have exited without being restarted.
     exited_since: Option<Duration>,
     is_culprit: bool,
 }
@@ -140,7 +144,8 @@ pub(super) struct Watcher<'a> {
     subjects: Vec<Subject>,
     /// The progress of each workload, by path.
     progress: BTreeMap<String, Progress>,
-    /// The time since the start, without outages of the API.
+    /// The time since the watcher was created, not counting the time in which the API server was
+    /// unavailable.
     now: Duration,
     /// The time of the last poll, and the sum of the outages up to then.
     last_poll: (Instant, Duration),
@@ -220,7 +225,8 @@ impl<'a> Watcher<'a> {
         Ok(are_healthy)
     }
 
-    /// Explains the workload at the path `culprit`, and other workloads whose pods have failed.
+    /// Explains why the workload at the API path `culprit` has failed. Also explains other
+    /// workloads that have failed pods.
     pub async fn explain(&self, mut subjects: Vec<Subject>, culprit: Option<&str>) -> Vec<String> {
         let objects = &self.release.objects;
         let mut lines = Vec::new();
@@ -262,7 +268,7 @@ impl<'a> Watcher<'a> {
     }
 }
 
-/// The circumstances of one poll of a workload.
+/// The inputs that are needed to evaluate a workload and its pods during one poll.
 struct Poll<'a> {
     objects: &'a ObjectClient,
     mode: Mode,
@@ -271,8 +277,8 @@ struct Poll<'a> {
 }
 
 impl Progress {
-    /// Returns whether the workload is healthy. An error says why it has failed, in words that
-    /// follow the workload's name.
+    /// Returns whether the workload is healthy, or an error if it has failed. The error is a phrase
+    /// such as "keeps crashing", which is printed after the workload's name.
     async fn update(&mut self, poll: &Poll<'_>, rollout: &Rollout) -> Result<bool, String> {
         let status = &rollout.status;
         if rollout.kind() == "Job"
@@ -299,7 +305,8 @@ impl Progress {
 }
 
 impl PodProgress {
-    /// Returns whether the pod has run for long enough, or why it never will.
+    /// Returns whether the pod has run for long enough to count as healthy, or an error that says
+    /// why the pod has failed.
     async fn update(&mut self, poll: &Poll<'_>, pod: &Pod) -> Result<bool, String> {
         let statuses = || init_container_statuses(pod).iter().chain(container_statuses(pod));
         let reason = |status| waiting(status).map_or("", |it| it.reason.or_empty());
@@ -360,7 +367,8 @@ fn crashes(status: &ContainerStatus) -> i32 {
     status.restart_count.saturating_add(is_down.into())
 }
 
-/// What keeps a container with this waiting reason from starting.
+/// Describes the problem behind a container's waiting reason. Returns `None` unless the reason
+/// means that the container cannot be started.
 fn obstacle(reason: &str) -> Option<&'static str> {
     match reason {
         "ErrImagePull" | "ImagePullBackOff" | "ErrImageNeverPull" | "InvalidImageName" => {
@@ -371,16 +379,17 @@ fn obstacle(reason: &str) -> Option<&'static str> {
     }
 }
 
-/// Deletes the pods of a restored workload that its controller does not replace. Ready pods are
-/// deleted one at a time, so that the workload keeps serving. Returns whether any stale pods are
-/// left.
+/// After a rollback, deletes the pods of the failed release that the workload's controller would
+/// not replace by itself. Ready pods are deleted one at a time, so that the workload keeps serving.
+/// Returns whether any of `subject.stale_pods` are left.
 async fn replace_pods(
     objects: &ObjectClient,
     subject: &Subject,
     rollout: &Rollout,
 ) -> Result<bool> {
     let is_stale = |pod: &&Pod| subject.stale_pods.contains(pod.metadata.uid.or_empty());
-    // A StatefulSet waits for a broken pod to become ready, even if it has an outdated template.
+    // The StatefulSet controller does not replace a pod that is not ready, even if the pod has an
+    // outdated template. Such a pod has to be deleted here.
     let stuck = rollout
         .outdated_pods()
         .filter(|it| rollout.kind() == "StatefulSet" && !rollout.is_below_partition(it));

@@ -77,14 +77,14 @@ impl<'a> DataGuard<'a> {
             return Some("it records where a service's data is".to_owned());
         }
         if ClaimDeletion::of(&Spec::of(object)).when_deleted {
-            return Some("deleting it deletes its claims".to_owned());
+            return Some("deleting it would also delete its PersistentVolumeClaims".to_owned());
         }
         let is_custom = kontiki_kinds::by_gvk(text(&object["apiVersion"]), kind).is_none();
         if is_custom && let Some(finalizer) = Meta::new(object).finalizers().first() {
             return Some(format!("its finalizer {finalizer} may delete data"));
         }
         match self.dependent(object).await {
-            Ok(found) => found.map(|it| format!("deleting it deletes {it}")),
+            Ok(found) => found.map(|it| format!("deleting it would also delete {it}")),
             Err(error) => {
                 Some(format!("failed to find out what would be deleted with it: {error:#}"))
             }
@@ -102,7 +102,10 @@ impl<'a> DataGuard<'a> {
             return None;
         }
         let lost = self.lost_by_deletion(current).await?;
-        Some(format!("it would be deleted with its former owner, and {lost}"))
+        Some(format!(
+            "the object would get its former owner back and could be deleted with that \
+            owner, and {lost}"
+        ))
     }
 
     /// Returns one object with data that would be deleted together with `object`, as

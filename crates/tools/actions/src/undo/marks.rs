@@ -11,8 +11,9 @@ use serde_json::{Value, json};
 /// Set on an object that a rollback has restored. The value is the restored revision. The versions
 /// between that revision and the rollback belong to a failed release.
 pub const ROLLED_BACK_TO: &str = "kontiki.io/rolled-back-to";
-/// Set on a restored ConfigMap or Secret of a Compose project. The value is its [`content_version`]
-/// and a digest of the content. The version only applies while the digest matches.
+/// Set on a restored ConfigMap or Secret of a Compose project. The value is `VERSION:DIGEST`, with
+/// the [`content_version`] and a digest of the restored content. Once the content changes, the
+/// digest no longer matches, and the annotation is ignored.
 pub const RESTORED_VERSION: &str = secrets::RESTORED_VERSION;
 /// Set on a workload that has a temporary `minReadySeconds` until its rollout has succeeded.
 pub const HELD: &str = "kontiki.io/rollout-hold";
@@ -21,8 +22,8 @@ pub const LONG_RUNNING: &str = "kontiki.io/long-running";
 /// Set on the pods of a Compose service. The value lists the [`content_version`] of each config and
 /// secret that they mount. A mounted file never changes, so a new version needs new pods.
 pub const FILE_VERSIONS: &str = "kontiki.io/compose-files";
-/// Set on the pods of a Compose service. The value lists the IDs of the images that they name by a
-/// tag, so that a new image causes a rollout.
+/// Set on the pods of a Compose service. For each image that the pods refer to by a tag, the value
+/// lists the image's ID. A new image under the same tag therefore causes a rollout.
 pub const BUILT_IMAGE: &str = "kontiki.io/built-image";
 /// Set on the workload and the pods of a Compose service. The value is the ID of the image that was
 /// last pulled for them.
@@ -37,7 +38,7 @@ pub(crate) fn project_of(object: &Value) -> Option<&str> {
     if is_managed { labels["app.kubernetes.io/part-of"].as_str() } else { None }
 }
 
-/// What pods get from a ConfigMap or Secret.
+/// Returns the data of a ConfigMap or Secret, without its metadata.
 pub(crate) fn payload(object: &Value) -> Value {
     json!({"data": object["data"], "binaryData": object["binaryData"]})
 }
@@ -48,9 +49,12 @@ fn digest(object: &Value) -> String {
     digest.text()
 }
 
-/// Identifies the content of a ConfigMap or Secret. This is its `resourceVersion`, or, after a
-/// restore, the `resourceVersion` that the same content had before. It is not a digest, because it
-/// appears in pods, and anybody who can read pods could use a digest to guess a secret.
+/// Identifies the content of a ConfigMap or Secret. This is normally the object's
+/// `resourceVersion`. After a restore, it is the `resourceVersion` that the same content had
+/// before.
+///
+/// A digest would be unsafe here. The value appears in pod annotations, so anybody who can read
+/// pods could test guesses of a secret against it.
 pub fn content_version(object: &Value) -> &str {
     let meta = Meta::new(object);
     match meta.annotation(RESTORED_VERSION).and_then(|it| it.split_once(':')) {
@@ -68,8 +72,9 @@ pub(crate) fn keep_content_version(restored: &mut Value, original: &Value) {
     }
 }
 
-/// Returns an image tag of the `earlier` version of a workload that the `later` version has moved
-/// to another image. Restoring `earlier` would then not bring back the earlier program.
+/// Compares two versions of a workload. Returns an image tag that `earlier` uses, if deploying
+/// `later` has pointed that tag to another image. Restoring `earlier` would then not bring back the
+/// earlier program.
 pub(crate) fn lost_image<'a>(earlier: &'a Value, later: &Value) -> Option<&'a str> {
     let earlier = earlier.pointer("/spec/template")?;
     let later = later.pointer("/spec/template")?;
@@ -77,7 +82,8 @@ pub(crate) fn lost_image<'a>(earlier: &'a Value, later: &Value) -> Option<&'a st
     let is_rebuilt = matches!(ids(BUILT_IMAGE), (Some(id), other) if other != Some(id));
     let is_pulled = matches!(ids(PULLED_IMAGE), (other, Some(id)) if other != Some(id));
     let is_by_content = |image: &str| ClusterImage::parse(image).is_some();
-    // A build moves the tag even if the later version refers to the built image by its content.
+    // A build points the tag to the new image even if `later` does not use the tag, and refers to
+    // the new image by its ID instead.
     let is_built_by_content =
         is_rebuilt && images_of(later).any(is_by_content) && !images_of(earlier).any(is_by_content);
     let is_taken = |image: &str| {

@@ -340,7 +340,8 @@ async fn find_changes(objects: &ObjectClient, id: &ApplyId) -> Result<Vec<Change
     }
     if changes.is_empty() {
         bail!(
-            "the history has no change at these revisions that you may see. See `kontiki history`."
+            "the history has no change at these revisions, or you may not read those changes. \
+             See `kontiki history`."
         );
     }
     Ok(changes)

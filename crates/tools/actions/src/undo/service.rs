@@ -1,5 +1,6 @@
-//! Restores the configs and secrets of a Compose service when its workload is undone. `compose up`
-//! changes them together with the workload, so they have to go back together.
+//! Restores the configs and secrets of a Compose service when `kontiki undo` reverts the service's
+//! workload. `compose up` changes them together with the workload, so they have to be reverted
+//! together too.
 
 use anyhow::{Result, bail};
 use kontiki_apimachinery::meta::Meta;
@@ -19,8 +20,8 @@ pub(super) struct File {
     wanted: Value,
 }
 
-/// Returns the ConfigMaps and Secrets that have changed since this version of a workload. Fails if
-/// one cannot be restored.
+/// Returns the ConfigMaps and Secrets that this version of a workload used, and that have changed
+/// since. Fails if any of them cannot be restored.
 pub(super) async fn changed_files(objects: &ObjectClient, workload: &Version) -> Result<Vec<File>> {
     let project = project_of(&workload.object);
     let template = Spec::of(&workload.object).template;

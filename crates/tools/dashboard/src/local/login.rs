@@ -47,8 +47,8 @@ impl Login {
             return Err(Status::new(Reason::Unauthorized, message));
         }
         if owner().is_some_and(|uid| !self.allowed_uids.contains(&uid)) {
-            let message = "the browser runs as another user than `kontiki dashboard`. Run both as \
-                           the same user.";
+            let message = "the browser and `kontiki dashboard` run as different users. Run both \
+                as the same user.";
             return Err(Status::new(Reason::Forbidden, message));
         }
         Ok(&self.token)

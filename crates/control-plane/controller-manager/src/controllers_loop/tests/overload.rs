@@ -60,7 +60,8 @@ impl LocalStore {
         ready.map(|it| it["addresses"][0].clone()).collect()
     }
 
-    /// Fills the loop with proposals of the namespace `red` that do not commit.
+    /// Congests the controllers: stalls all writes of pods, and then creates Deployments in the
+    /// namespace `red`.
     async fn congest(&self) {
         self.stalled.send_replace(Some(PODS));
         for idx in 0..8 {

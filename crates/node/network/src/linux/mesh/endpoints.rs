@@ -1,5 +1,8 @@
-//! Pings the peers that have an external address. From the replies, the `nat` module decides
-//! whether the tunnel to a peer uses its internal or its external address.
+//! Pings the other nodes (peers) that have an external address. From the replies, the `nat` module
+//! decides whether the tunnel to a peer uses the peer's internal or external address.
+//!
+//! Pings are sent in rounds. Each call of `Endpoints::probe` reads the replies to the previous
+//! round, and sends the next round.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -8,12 +11,12 @@ use crate::linux::probe::{Pinger, bridge_address};
 use crate::nat::{Answers, Endpoint, Search};
 use crate::{Cidr, ExternalAddress, NodeNetwork, Result};
 
-/// The most peers that are pinged in a round, so that all replies fit in a socket's buffer.
+/// The maximum number of peers to ping in one round, so that all replies fit in a socket's buffer.
 const MAX_PINGED: usize = 64;
 
 #[derive(Default)]
 pub struct Endpoints {
-    /// By pod CIDR.
+    /// The peers that have an external address, by their pod CIDR.
     peers: BTreeMap<Cidr, Candidate>,
     /// The round whose replies are awaited.
     round: Option<Round>,
@@ -43,7 +46,8 @@ impl Candidate {
 
 impl Endpoints {
     pub fn set(&mut self, externals: BTreeMap<Cidr, ExternalAddress>) {
-        // A peer that has lost its external address stays until its tunnel has been changed.
+        // Keep a peer that no longer has an external address until its tunnel has been switched
+        // back to the internal address.
         self.peers.retain(|pods, it| externals.contains_key(pods) || it.applied.is_some());
         for (pods, candidate) in &mut self.peers {
             if !externals.contains_key(pods) {
@@ -118,8 +122,8 @@ impl Endpoints {
         }
     }
 
-    /// Pings the peers whose address is not settled, starting with those that have waited longest.
-    /// Returns `None` if there are no such peers.
+    /// Pings the peers whose tunnel address may still change, starting with the peers that were
+    /// pinged longest ago. Returns `None` if there are no such peers.
     fn send(&mut self, network: &NodeNetwork) -> Result<Option<Round>> {
         let mut due: Vec<_> = (network.remote_peers())
             .filter_map(|peer| Some((self.peers.get(&peer.pod_cidr)?, peer)))

@@ -1,4 +1,5 @@
-//! Finds out whether this machine could answer clients behind a router.
+//! Checks whether this machine has a default route. Without such a route, it cannot answer clients
+//! in other networks.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -12,16 +13,17 @@ use crate::linux::{connect, errno};
 /// them. Nothing is sent to them.
 const OUTSIDE: (Ipv4Addr, Ipv6Addr) =
     (Ipv4Addr::new(203, 0, 113, 254), Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1));
-/// The kernel's answers for no route, and for routes of the types unreachable, prohibit and
-/// blackhole.
+/// The errors that a route lookup returns if there is no route, or if the route has the type
+/// `unreachable`, `prohibit` or `blackhole`.
 const NO_ROUTE: [Errno; 4] =
     [Errno::ENETUNREACH, Errno::EHOSTUNREACH, Errno::EACCES, Errno::EINVAL];
 
 /// Whether the kernel has no default route for packets from the machine's address `source`. If the
 /// lookup itself fails, the route counts as present.
 ///
-/// This looks up one route instead of dumping the table. A lookup follows routing rules, and the
-/// table is large, with a route for each node.
+/// This looks up one route instead of dumping the routing table, for two reasons. A lookup takes
+/// policy routing rules into account. Also, the table is large, because it has a route for each
+/// node.
 pub async fn lacks_default_route(source: IpAddr) -> bool {
     let request = match source {
         IpAddr::V4(source) => RouteMessageBuilder::<Ipv4Addr>::new()

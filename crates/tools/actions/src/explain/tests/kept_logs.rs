@@ -1,11 +1,12 @@
-//! Tests of explanations that use the kept logs of deleted pods.
+//! Tests of explanations that show the logs which nodes keep after a pod has been deleted.
 
 use kontiki_client::history::ObjectRef;
 use serde_json::{Value, json};
 
 use super::{Explanation, FORBIDDEN, NOW_MS, ago, client, explain, named};
 
-/// The responses about a failed pod that was created this many seconds ago.
+/// Returns the fake API responses with the kept logs of a failed pod that was created `age_s`
+/// seconds ago.
 fn kept(age_s: u64) -> [(&'static str, Value); 2] {
     let log: String = (1..=20).map(|idx| format!("line {idx}\n")).collect();
     let run = json!({"container": "main", "exitCode": 3, "hasFailed": true, "log": log});

@@ -1,6 +1,7 @@
-//! Rolls back a failed release. This differs from the rollback of an apply: a release may delete
-//! objects, and may write one object several times. Its pods also keep serving during the rollback,
-//! so the order of the steps matters.
+//! Rolls back a failed release, which is the set of writes that one command made with
+//! `--rollback-on-failure`. Unlike a plain `apply`, a release may delete objects, and may write one
+//! object several times. The application also keeps serving during the rollback, so the order of
+//! the steps matters.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,7 +28,8 @@ use crate::workload::{Status, is_workload};
 
 const DELETION_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// An object before and after a write; `None` where it does not exist.
+/// The state of an object before and after a write. A field is `None` if the object did not exist
+/// at that time.
 #[derive(Clone)]
 pub(crate) struct Write {
     pub before: Option<Value>,
@@ -38,9 +40,9 @@ pub(crate) struct Write {
 #[derive(Clone)]
 pub(crate) struct Changed {
     pub path: String,
-    /// Such as `deployments/web`.
+    /// The name of the object in messages, such as `deployments/web`.
     pub title: String,
-    /// Oldest first, and never empty.
+    /// The release's writes to the object, oldest first. The list is never empty.
     writes: Vec<Write>,
 }
 
@@ -75,7 +77,8 @@ impl Changed {
             let history = object_ref.history(objects).await?;
             let versions = &history.versions;
             let Some(idx) = versions.iter().position(|it| it.revision == change.revision) else {
-                // The history merges a write that changes no content into the version before it.
+                // A write that changed no content has no version of its own in the history. Its
+                // revision does not count as missing.
                 if history.n_omitted == 0 && super::has_older(&history, change) {
                     missing.0.remove(&change.revision);
                 }
@@ -135,8 +138,8 @@ impl Changed {
         marks::lost_image(self.original()?, self.last()?)
     }
 
-    /// Returns the content of `last` without the writes of the release. Unlike the original object,
-    /// it keeps what other clients changed between those writes.
+    /// Returns the content of `last` with the release's writes undone. Unlike the original object,
+    /// the result keeps the changes that other clients made between those writes.
     fn without_writes(&self, last: &Value) -> Value {
         let mut content = content_of(last);
         for Write { before, after } in self.writes.iter().rev() {
@@ -184,10 +187,12 @@ impl<'a> ReleaseUndoer<'a> {
         let (updated, rest): (Vec<_>, Vec<_>) = rest.partition(|it| it.is_update());
         let (mut created, deleted): (Vec<_>, Vec<_>) =
             rest.into_iter().partition(|it| it.original().is_none());
-        // Created objects are deleted before deleted objects are restored, because they may hold
-        // the same ports and volumes. They are deleted newest first, so that they go before their
-        // namespace and their CustomResourceDefinition. Workloads go before all others, because a
-        // workload that stays still needs the other objects.
+        // The objects that the release created are deleted before the objects that it deleted are
+        // restored, because both may need the same ports and volumes.
+        //
+        // New workloads are deleted first: if a workload cannot be deleted, the objects that it may
+        // need are kept too. The other new objects are deleted newest first, so that each object is
+        // deleted before its namespace and its CustomResourceDefinition.
         created.sort_by_key(|it| is_workload(it.any()));
         for change in updated.into_iter().chain(created.into_iter().rev()).chain(deleted) {
             report(change, self.undo(change).await);
@@ -263,8 +268,9 @@ impl<'a> ReleaseUndoer<'a> {
         }
     }
 
-    /// Returns the versions from `last` to `current`. The history only supplies the authors of the
-    /// versions in between, so this also works without a history.
+    /// Returns the versions of an object from `last` to `current`. The cluster's history is only
+    /// needed to find out who wrote the versions in between, so this also works on a server without
+    /// a history.
     async fn versions_since(&self, last: &Value, current: &Value) -> Vec<Version> {
         let objects = self.undoer.objects;
         let meta = Meta::new(last);
