@@ -1,11 +1,11 @@
-//! The logs that nodes keep of failed and deleted pods: what is known about such a pod, and how
-//! clients and replicas ask for it.
+//! Nodes keep the logs of pods that have failed or were deleted. This crate defines the types that
+//! describe such a pod, and the requests with which clients and control-plane replicas get them.
 //!
 //! ```text
 //! client ─ GET pods/NAME/log?kept=true ─▶ replica ─ GET /keptLogs, through tunnels ─▶ agents
 //! ```
-//! The types are the bodies of both requests and the contents of the nodes' files, so fields may be
-//! added but not renamed or removed.
+//! These types are sent in the responses to both requests, and are stored in files on the nodes.
+//! Fields may therefore be added, but not renamed or removed.
 
 use std::cmp::Reverse;
 
@@ -14,8 +14,8 @@ use url::form_urlencoded::{self, Serializer};
 
 /// The path at which an agent serves its kept logs to replicas.
 pub const NODE_PATH: &str = "/keptLogs";
-/// The pod name that selects all pods of a namespace in the path of `pods/log`. No real pod can
-/// have this name.
+/// A request for `pods/NAME/log` uses this as the NAME to select all pods of the namespace. No real
+/// pod can have this name.
 pub const ANY_POD: &str = "-";
 /// The maximum number of pods in a [`KeptLogList`].
 pub const MAX_LISTED: usize = 200;
@@ -29,7 +29,8 @@ pub struct KeptPod {
     /// Distinguishes the pod's namespace from a later namespace with the same name.
     pub namespace_uid: String,
     pub node: String,
-    /// The pod's controller, and the Deployment or CronJob above it, as `Kind/NAME`.
+    /// The pod's controller, and the Deployment or CronJob that owns that controller, each as
+    /// `Kind/NAME`.
     pub workloads: Vec<String>,
     pub created_unix_ms: u64,
     pub ended_unix_ms: u64,

@@ -1,4 +1,4 @@
-//! Repeats an operation while the destination is throttling or down.
+//! Retries an operation while the storage that holds the backups is down or throttles requests.
 
 use std::time::Duration;
 
@@ -6,9 +6,9 @@ use anyhow::{Error, Result};
 use kontiki_base::backoff::Backoff;
 use kontiki_base::retry::{Window, retry_per_error};
 
-/// How long an outage is retried. No attempt starts later than this after the first one.
+/// How long to keep retrying during an outage, counted from the first attempt.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
-/// How long an error is retried that is probably a mistake in the configuration.
+/// How long to keep retrying if the error is probably caused by a mistake in the configuration.
 const BRIEF_TIMEOUT: Duration = Duration::from_secs(3);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(15));
 
@@ -16,8 +16,8 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from
 pub(crate) enum Retry {
     Never,
     Briefly,
-    /// Retry until `OUTAGE_TIMEOUT`, and wait at least this long first, as the destination has
-    /// asked.
+    /// Retry until `OUTAGE_TIMEOUT`. The value is the minimum delay before the next attempt, which
+    /// the storage has asked for.
     After(Duration),
 }
 
@@ -48,7 +48,8 @@ mod tests {
 
     use super::*;
 
-    /// Whether an operation outlasts an outage, and how many attempts it makes.
+    /// Retries an operation that fails for the first `outage_s` seconds. Returns whether it finally
+    /// succeeded, and the number of attempts.
     async fn outlasts(outage_s: u64, policy: fn() -> Retry) -> (bool, u32) {
         let start = Instant::now();
         let n_attempts = Cell::new(0);

@@ -19,7 +19,7 @@ pub struct Writer(mpsc::Sender<Bytes>);
 impl Write for Writer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let sent = self.0.blocking_send(Bytes::copy_from_slice(bytes));
-        // The channel's error only says that the content has been dropped.
+        // The channel's error is discarded, because it can only mean that the stream was dropped.
         sent.map_err(|_| io::ErrorKind::BrokenPipe)?;
         Ok(bytes.len())
     }

@@ -17,14 +17,14 @@ pub struct Limits {
     pub client: u64,
     /// This should exceed `client`, so that one client cannot use up a namespace's share.
     pub namespace: u64,
-    /// If true, the free amount is measured before a share grows, so the requested growth still
-    /// counts as free.
+    /// If true, the limits are computed from the amount that is free before a share grows. If
+    /// false, they are computed from the amount that would be free afterwards.
     pub counts_growth_as_free: bool,
 }
 
 impl Default for Limits {
-    /// One client can take three quarters of a quota, and a second one three quarters of the rest.
-    /// A namespace can take seven eighths.
+    /// One client can take three quarters of a quota, and a second client can take three quarters
+    /// of the rest. A namespace can take seven eighths.
     fn default() -> Self {
         Self { client: 3, namespace: 7, counts_growth_as_free: false }
     }

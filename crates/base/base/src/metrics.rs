@@ -232,7 +232,7 @@ families! {
     request_sli_latency Histogram::request "apiserver_request_sli_duration_seconds" ["verb", "group", "version", "resource", "subresource", "scope", "component"]
         "Latency of requests that are not long-running, for service level objectives.",
     client_certificate_expiry Histogram::expiry "apiserver_client_certificate_expiration_seconds" []
-        "Remaining life of the client certificates that requests were made with.",
+        "Remaining lifetime of the client certificates that authenticated requests.",
     api_service_unavailable Metric::gauge "aggregator_unavailable_apiservice" ["name"]
         "1 if the aggregated API server of an APIService failed its last check.",
     api_service_outages Metric::counter "aggregator_unavailable_apiservice_total" ["name", "reason"]
@@ -260,7 +260,7 @@ families! {
     flow_lower Metric::gauge "apiserver_flowcontrol_lower_limit_seats" ["priority_level"]
         "Seats that a priority level never lends.",
     flow_upper Metric::gauge "apiserver_flowcontrol_upper_limit_seats" ["priority_level"]
-        "Most seats that a priority level may use, including borrowed ones.",
+        "Maximum number of seats that a priority level may use, including borrowed seats.",
     proxy_requests Metric::counter "kontiki_proxy_requests_total" ["kind", "namespace", "name", "code"]
         "Requests that a node's proxy has answered, by their Ingress or route and their status code.",
     proxy_request_duration Histogram::request "kontiki_proxy_request_duration_seconds" ["kind", "namespace", "name"]
@@ -280,7 +280,7 @@ families! {
     dns_refused Metric::counter "kontiki_dns_refused_total" ["reason"]
         "Queries and connections that a node's DNS server turned away because of a limit.",
     held_addresses Metric::gauge "kontiki_held_addresses" ["family"]
-        "Addresses of the pool that this node holds.",
+        "IP addresses from the address pool that are currently assigned to this node.",
     certificate_orders Metric::counter "kontiki_certificate_orders_total" ["result"]
         "Attempts to obtain a certificate for an Ingress or a Gateway.",
     runtime_operations Metric::counter "kubelet_runtime_operations_total" ["operation_type"]
@@ -304,7 +304,7 @@ families! {
     storage_operation_errors Metric::counter "storage_operation_errors_total" ["operation_name"]
         "Failures to set up the volumes of a pod.",
     client_requests Metric::counter "rest_client_requests_total" ["code", "method"]
-        "Requests that an agent has sent to the API outside of its session's stream.",
+        "API requests that an agent has sent, not counting the messages on its session stream.",
     client_request_duration Histogram::request "rest_client_request_duration_seconds" ["verb"]
         "Latency of the requests that an agent has sent to the API.",
     // The next three only increase. They are gauges because the encoder would append `_total` to
@@ -371,23 +371,23 @@ catalog! {
     watches gauge "Watches open on this replica.",
     gateway_forwarded_total counter "Requests that this gateway forwarded to a replica.",
     gateway_unreachable_total counter "Times that this gateway switched away from an unreachable replica.",
-    gateway_rings gauge "Kinds whose events this gateway caches for its watchers.",
-    watch_history_bytes gauge "Memory of the recent events that are kept for watches.",
+    gateway_rings gauge "Kinds of objects for which this gateway caches watch events.",
+    watch_history_bytes gauge "Memory used by the recent events that are kept for watches.",
     watch_events_total counter "Watch events sent.",
-    proposals_total counter "Proposals committed for this replica's clients.",
-    proposals_refused_total counter "Proposals rejected because a lane was full.",
+    proposals_total counter "Proposed writes that were committed for this replica's clients.",
+    proposals_refused_total counter "Proposed writes that were rejected because their queue was full.",
     entries_total counter "Log entries applied.",
     operations_total counter "Operations applied.",
     log_syncs_total counter "Syncs of the log.",
     log_bytes_total counter "Bytes appended to the log.",
     disk_free_bytes gauge "Free space on the file system of this replica's data directory.",
-    store_size_bytes gauge "Size of all objects but Events, as the store's quota counts it.",
-    store_events_size_bytes gauge "Size of all Events, which may take half as much as the store's quota in addition.",
-    store_quota_bytes gauge "Quota of the store: the smallest of all replicas.",
+    store_size_bytes gauge "Size of all objects except Events. This is the size that the store's quota limits.",
+    store_events_size_bytes gauge "Size of all Events. Events have a separate limit, which is half of the store's quota.",
+    store_quota_bytes gauge "The store's quota. If the replicas have different quotas, the smallest applies.",
     store_quota_refusals_total counter "Writes of objects other than Events that were refused because the store was full.",
     snapshots_total counter "Snapshots built.",
     snapshots_installed_total counter "Snapshots installed.",
-    leader gauge "1 on the leader.",
+    leader gauge "1 if this replica is the leader, otherwise 0.",
     term gauge "Raft term.",
     applied_index gauge "Last log index applied.",
     revision gauge "Store revision.",
@@ -401,13 +401,13 @@ catalog! {
     pods_unschedulable gauge "Pods that are currently unschedulable.",
     reconciles_total counter "Controller reconciles.",
     reconcile_errors_total counter "Controller reconciles that failed and were queued again.",
-    controller_delay_seconds gauge "How long the controllers' oldest work has been waiting, on the leader.",
+    controller_delay_seconds gauge "How long the oldest item in the controllers' queues has been waiting. Only set on the leader.",
     rollouts_waiting gauge "Rollouts that have not begun because the controllers are busy.",
-    fenced_total counter "Proposals rejected by the term fence.",
+    fenced_total counter "Writes of controllers and the scheduler that were rejected because the leader had changed.",
     certificate_expires_seconds gauge "Earliest expiry of this process's certificates, in Unix seconds.",
     authentication_file_errors gauge "Token and authentication config files whose current content cannot be used.",
     oidc_key_fetch_failures_total counter "Failed attempts to fetch the signing keys of an OIDC provider.",
-    backup_interval_seconds gauge "Time between scheduled backups; 0 on a replica that takes none.",
+    backup_interval_seconds gauge "Time between scheduled backups, or 0 if this replica takes no backups.",
     backup_last_success_seconds gauge "Time of the cluster's last scheduled backup, in Unix seconds.",
     backup_failures_total counter "Scheduled backups that failed on this replica.",
     agent_pods gauge "Pods on this node.",

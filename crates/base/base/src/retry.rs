@@ -41,8 +41,8 @@ impl Policy {
         Self { limit: Limit::Attempts(max_attempts), delay: Delay::None }
     }
 
-    /// Makes an attempt every `interval`, and gives up when one fails after `timeout` has passed.
-    /// The timeout does not interrupt a running attempt.
+    /// Waits for `interval` between attempts. Gives up after the first attempt that fails when
+    /// `timeout` has already passed. The timeout does not interrupt a running attempt.
     pub const fn within(timeout: Duration, interval: Duration) -> Self {
         Self { limit: Limit::Time(timeout), delay: Delay::Fixed(interval) }
     }
@@ -134,20 +134,20 @@ where
     }
 }
 
-/// When an operation may be repeated after one particular error.
+/// The period in which the next attempt may start after a particular error.
 #[derive(Debug, Clone, Copy)]
 pub struct Window {
-    /// The shortest delay before the next attempt, such as that of a `Retry-After` header.
+    /// The shortest delay before the next attempt, for example from a `Retry-After` header.
     pub min_delay: Duration,
-    /// The latest start of the next attempt, counted from the start of the first one.
+    /// The latest time at which the next attempt may start, counted from the first attempt.
     pub timeout: Duration,
 }
 
 /// Repeats `operation` while `classify` returns a window for its error, and the next delay of
 /// `backoff` fits into that window. Otherwise returns the error at once.
 ///
-/// `on_retry` runs before each delay. It gets the error, and the time between the start of the
-/// first attempt and the next one.
+/// `on_retry` runs before each delay. It gets the error, and the time at which the next attempt
+/// will start, counted from the first attempt.
 pub async fn retry_per_error<T, E, F>(
     mut backoff: Backoff,
     classify: impl Fn(&E) -> Option<Window>,
@@ -201,7 +201,8 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// Retries an operation that fails with the number of its attempt until that is `succeeds_at`.
+    /// Retries an operation that succeeds at attempt number `succeeds_at`. Every other attempt
+    /// returns its number as the error. Errors up to `last_transient` count as transient.
     async fn retry_counting(
         policy: Policy,
         succeeds_at: u32,

@@ -1,9 +1,11 @@
-//! Stores one copy of a volume as a btrfs file system in a preallocated file. The copy's directory
-//! has these entries:
+//! Stores one copy of a volume as a btrfs file system in a preallocated file. A volume has a
+//! writable copy on one node, and a read-only copy (the standby) on another.
+//!
+//! The directory of a copy has these entries:
 //!
 //! ```text
 //! image                    the file system, mounted through a loop device
-//! state.json               the copy's `State`, outside of the file system because that can be full
+//! state.json               the copy's `State`, which can be saved even if the volume is full
 //! mount/data               the writable subvolume, which pods mount; a standby has none
 //! mount/snapshots/N-TIME   read-only snapshots; the root directory of `btrfs receive`
 //! mount/reserve            space that pods cannot take
@@ -51,8 +53,8 @@ pub fn data_path(folder: &Path) -> PathBuf {
     folder.join("mount/data")
 }
 
-/// Whether `path` is the root of a subvolume. It does not follow symbolic links, because a received
-/// stream could have put a link in a snapshot's place.
+/// Whether `path` is the root of a subvolume. It does not follow symbolic links, because a stream
+/// from another node could make `btrfs receive` create a link in place of a snapshot.
 fn is_subvolume(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok_and(|it| it.is_dir() && it.ino() == SUBVOLUME_INODE)
 }
@@ -209,8 +211,8 @@ impl FileSystem for Btrfs {
     }
 
     async fn take_snapshot(&self, snapshot: Snapshot) -> Result<()> {
-        // Sync first, because the last snapshot before a move must include the writes that no pod
-        // has synced.
+        // Sync first. The last snapshot before the volume moves to another node must include all
+        // writes, even if the pod never synced them.
         self.sync().await?;
         self.snapshot_to(&self.snapshot_path(snapshot)).await
     }

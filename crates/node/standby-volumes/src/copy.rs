@@ -1,12 +1,18 @@
-//! The state machine of one copy of a volume. The leader sends an [`Order`] with the copy's desired
-//! state, and the copy carries it out and responds with a [`Report`].
+//! The state machine of one copy of a volume. A volume has a writable copy (the owner) on one node,
+//! and a read-only copy (the standby) on another.
+//!
+//! The leader of the control plane sends each copy its desired state in a request called an
+//! [`Order`]. The copy applies the order, and responds with its actual state in a [`Report`].
 //!
 //! ```text
-//!            seal: a last snapshot, once no pod uses the copy
+//!            seal: take a last snapshot, once no pod uses the copy
 //!  writable ─────────────────────────────────────────────────▶ read-only ◀─┐ receive a descendant
 //!           ◀─────────────────────────────────────────────────           ──┘ of the newest snapshot
 //!            promote: the newest snapshot becomes writable
 //! ```
+//!
+//! The owner keeps renewing a lease with the standby. An order can turn on fencing, which cuts the
+//! owner's pods off from the network when that lease expires.
 //!
 //! The methods that change the copy are not cancel safe. A caller that can be cancelled must run
 //! them in a task of their own.
@@ -27,13 +33,13 @@ use tokio::time::{Instant, timeout};
 use self::fencing::Leases;
 use crate::{FileSystem, Host, State};
 
-/// How long a report waits for the file system to carry out an order. The limit keeps a slow disk
-/// from delaying the report of the lease's state.
+/// How long `follow` waits for the file system to apply an order before it responds anyway. The
+/// report also contains the state of the lease, which a slow disk must not delay.
 const REPORT_DELAY: Duration = Duration::from_secs(2);
 /// How long a request waits for earlier requests to finish.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long the deletion of a pod waits for the leader's next order. `MOVE_TIMEOUT` limits its wait
-/// for the whole move.
+/// How long `wait_for_move` waits for the leader's next order. `MOVE_TIMEOUT` limits how long it
+/// waits in total. The deletion of the volume's last pod is delayed during this wait.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(30);
 const MOVE_TIMEOUT: Duration = Duration::from_secs(3600);
 
@@ -46,7 +52,7 @@ pub struct VolumeCopy<F> {
     saving: AsyncMutex<()>,
     /// Held while the file system changes.
     disk: Arc<AsyncMutex<()>>,
-    /// Held while an order is accepted, or a fence changes.
+    /// Held while an order is being recorded, or while the fencing of the pods is being changed.
     fencing: AsyncMutex<()>,
     order: watch::Sender<Option<Order>>,
     /// The revision of the last order that the file system has carried out, or the error of the
@@ -54,7 +60,7 @@ pub struct VolumeCopy<F> {
     applied: Mutex<Result<u64>>,
     leases: Mutex<Leases>,
     /// When a standby last asked for a snapshot or read from one. `keep_space` deletes the
-    /// snapshots of a full volume if that was long ago.
+    /// snapshots of a full volume only if this was long ago.
     last_sent: Arc<Mutex<Instant>>,
 }
 
@@ -105,8 +111,9 @@ impl<F: FileSystem> VolumeCopy<F> {
         Ok(guard)
     }
 
-    /// Whether the copy can be deleted, because the owner's snapshot `last_number` contains all of
-    /// its data. The caller must hold [`Self::lock`].
+    /// Whether this copy can be deleted without losing data. That is the case if the copy is
+    /// read-only, and has no snapshot newer than the owner's snapshot number `last_number`. The
+    /// caller must hold [`Self::lock`].
     pub async fn is_redundant(&self, last_number: u64) -> Result<bool> {
         self.files.mount(0).await?;
         Ok(!self.files.is_writable()? && self.state().last_number <= last_number)
@@ -178,8 +185,8 @@ impl<F: FileSystem> VolumeCopy<F> {
         if lease != before.lease {
             self.leases.lock().forget_renewal();
         }
-        // Remove the fence before saving the state. Otherwise a full disk would keep the pods cut
-        // off from the network.
+        // Turn fencing off before saving the state. Saving can fail on a full disk, and that must
+        // not keep the pods cut off from the network.
         if before.is_fenced && !is_fenced {
             self.remove_fence().await?;
         }
@@ -199,7 +206,7 @@ impl<F: FileSystem> VolumeCopy<F> {
         Ok(())
     }
 
-    /// Makes the file system match the latest order, and returns its revision.
+    /// Makes the file system match the latest order, and returns the order's revision.
     async fn apply_order(&self) -> Result<u64> {
         let order = self
             .order
@@ -241,7 +248,8 @@ impl<F: FileSystem> VolumeCopy<F> {
         Ok(order.revision)
     }
 
-    /// Returns when the volume has moved away, or when the leader does not intend to move it.
+    /// Waits until the volume has moved to another node, or until it is clear that the leader does
+    /// not intend to move the volume.
     pub async fn wait_for_move(&self) {
         let mut orders = self.order.subscribe();
         let waiting = async {

@@ -1,11 +1,14 @@
-//! The UDP protocol by which the owner of a volume renews its lease with the standby. The datagrams
-//! go directly from node to node, so that databases keep running without a control plane.
+//! The UDP protocol by which the writable copy of a volume (the owner) renews its lease with the
+//! read-only copy on another node (the standby). The owner's pods can lose their network if the
+//! lease expires. The datagrams therefore go directly from node to node, so that the pods keep
+//! working while the control plane is down.
 //!
 //! ```text
 //! request   HMAC("request" ‖ nonce ‖ handle) ‖ nonce ‖ handle
 //! grant     HMAC("grant" ‖ nonce ‖ handle)
 //! ```
-//! A refusal gets no response. The nonce keeps an old grant from being replayed.
+//! `handle` is the name of the standby copy. If the standby refuses a request, it does not respond.
+//! The nonce keeps an old grant from being replayed.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;

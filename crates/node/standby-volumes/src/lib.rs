@@ -1,10 +1,13 @@
-//! Stores a node's copies of the volumes of the class `standby`. Such a volume has a writable copy
-//! (the owner) on one node, and a read-only copy (the standby) on another.
+//! Stores this node's copies of the volumes whose StorageClass is `standby`. Such a volume has a
+//! writable copy (the owner) on one node, and a read-only copy (the standby) on another.
 //! `docs/design/standby-volumes.md` explains the design.
 //!
-//! [`VolumeCopy`] enforces the rules that keep data safe whatever the leader asks for. It accesses
-//! the disk through [`FileSystem`] and the rest of the node through [`Host`], so that the
-//! coordinator's simulation can run it.
+//! The owner keeps renewing a lease with the standby. If the volume uses fencing, the owner's pods
+//! are cut off from the network when that lease expires, so that the standby can take over safely.
+//!
+//! The control plane sends each copy its desired state in a request called an order. [`VolumeCopy`]
+//! applies these orders, but refuses any that would endanger the data. It accesses the disk through
+//! [`FileSystem`] and the rest of the node through [`Host`], so that tests can simulate both.
 //!
 //! Not here: Kubernetes objects, HTTP, and the choice of a volume's nodes.
 
@@ -26,7 +29,8 @@ pub use self::copy::VolumeCopy;
 
 pub type ByteStream = BoxStream<'static, io::Result<Bytes>>;
 
-/// What a copy remembers across restarts. Persisted: only add optional fields.
+/// What a copy remembers across restarts. This is stored on disk, so any new field must be
+/// optional.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct State {
@@ -81,8 +85,8 @@ pub trait Host: Send + Sync + 'static {
     fn new_key(&self) -> String;
     /// Whether a pod may still write to a copy.
     fn is_in_use(&self, handle: &str) -> Result<bool>;
-    /// Tells the kernel to cut off the network of a copy's pods at `deadline`. `None` removes the
-    /// fence.
+    /// Tells the kernel to cut off the network of a copy's pods at `deadline`. `None` turns fencing
+    /// off.
     async fn fence(&self, handle: &str, deadline: Option<Deadline>) -> Result<()>;
     /// Succeeds if the standby has granted the lease during this call.
     async fn request_lease(&self, lease: &Lease) -> Result<()>;

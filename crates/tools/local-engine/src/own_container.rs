@@ -1,4 +1,4 @@
-//! Finds out whether this command runs in a container, such as a devcontainer or the release's
+//! Finds out whether this command runs in a container, such as a devcontainer or Kontiki's own
 //! image. It also translates paths in that container to the paths that the Docker Engine sees.
 
 use std::path::{Path, PathBuf};
@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 use kontiki_runtime::docker::{Docker, SystemDetails, SystemMount};
 
-/// The variable that the release's image sets to `1`. Only that value counts, because users'
-/// scripts may use a variable of this name for the name of an image.
+/// The environment variable that Kontiki's own container image sets to `1`. Other values are
+/// ignored, because a user's script may store an image name in a variable with the same name.
 pub const RELEASE_IMAGE: &str = "KONTIKI_IMAGE";
 
-/// Whether this process runs in a container of the release's image.
+/// Whether this process runs in a container of Kontiki's own image.
 pub fn is_in_release_image() -> bool {
     std::env::var_os(RELEASE_IMAGE).is_some_and(|value| value == "1")
 }
@@ -38,8 +38,8 @@ fn container_id(mountinfo: &str) -> Option<&str> {
     })
 }
 
-/// Translates a path in a container with these mounts to the path on the engine's machine. Fails if
-/// the path is not within one of the mounts.
+/// Translates a path inside a container to the path on the engine's machine. `mounts` are the
+/// container's mounts. Fails if the path is not within one of the mounts.
 pub fn engine_path(mounts: &[SystemMount], path: &Path) -> Result<PathBuf> {
     let containing = mounts.iter().filter(|it| path.starts_with(&it.target));
     // A tmpfs mount has no source path, so the engine cannot reach its files.

@@ -1,8 +1,9 @@
 //! Pushes an image to a cluster. The client first sends an offer that describes the image. The
-//! cluster responds with a node and the layers that it lacks, and the client uploads those layers.
+//! cluster responds with the node that should receive the image and the layers that this node
+//! lacks, and the client uploads those layers.
 //!
-//! The replica or the receiving node may fail during a push. Each attempt therefore starts with a
-//! new offer, so that the cluster can choose another node.
+//! The control-plane replica or the receiving node may fail during a push. Each attempt therefore
+//! starts with a new offer, so that the cluster can choose another node.
 
 mod outgoing;
 
@@ -28,8 +29,8 @@ use kontiki_runtime::Archive;
 
 pub use self::outgoing::Outgoing;
 
-/// With [`BACKOFF`], the attempts span 45 s, which is enough for an election and for nodes to
-/// reconnect.
+/// With [`BACKOFF`], the attempts span 45 s. That is enough for the control plane to elect a new
+/// leader, and for the nodes to reconnect.
 const MAX_ATTEMPTS: u32 = 7;
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(15));
 /// How long a request may last without sending a byte. This is long, because the response only
@@ -149,8 +150,8 @@ async fn attempt(
     });
     let sending = requests.send(image, &need.node, transfer.boxed());
     let response = follow(sending, &sent, shown_as).await.map_err(|failure| match failure {
-        // Retry with a new offer. Since the last one, the node may have left the cluster, removed a
-        // layer or run out of space.
+        // Retry with a new offer. Since the previous offer, the node may have left the cluster,
+        // removed a layer or run out of space.
         Failure::Permanent(error) if reason_of(&error) == Reason::BadRequest => {
             Failure::Transient(error)
         }

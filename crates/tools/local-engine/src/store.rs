@@ -1,4 +1,5 @@
-//! Asks a cluster about the images that it keeps, and about the platforms that its nodes can run.
+//! Lists the images that users have uploaded to a cluster, and checks whether the cluster's nodes
+//! can run an image's platform.
 
 use anyhow::{Context as _, Result, ensure};
 use kontiki_base::json::from_slice;
@@ -42,8 +43,8 @@ pub fn check_platform(nodes: &[String], name: &str, os: &str, architecture: &str
     Ok(())
 }
 
-/// Returns the platform for which to build or pull images, if no node has the architecture of the
-/// local engine.
+/// Returns the platform for which images must be built or pulled. Returns `None` if the nodes can
+/// run `engine`, the architecture of the local Docker Engine.
 pub fn foreign_platform(nodes: &[String], engine: &str) -> Option<String> {
     if can_run(nodes, "linux", engine) {
         return None;

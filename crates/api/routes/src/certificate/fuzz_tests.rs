@@ -1,5 +1,5 @@
-//! Fuzzes the parser of TLS Secrets. Any namespace can write one, and a panic would end a replica
-//! or a node's traffic process.
+//! Fuzzes the parser of TLS Secrets. A user of any namespace can create such a Secret, and a panic
+//! in the parser would crash a control-plane replica or a node's proxy.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -34,7 +34,8 @@ fn p521_key() -> Vec<u8> {
         .concat()
 }
 
-/// Certificates for [`ed25519_key`] with and without alternative names, and one for a weak key.
+/// Returns three certificates: two for [`ed25519_key`], with and without alternative names, and a
+/// third for an RSA key that is too short.
 fn certificates() -> [Vec<u8>; 3] {
     let key = KeyPair::try_from(ed25519_key()).unwrap();
     let named = CertificateParams::new(["a.test", "*.b.test", "192.0.2.1"].map(String::from));

@@ -124,7 +124,7 @@ impl ListenerState {
             gateway.ca_bundles(&validation.ca_certificate_refs, "InvalidCACertificateKind");
         if ca_bundles.is_empty() {
             let message =
-                "spec.tls.frontend of the Gateway has no valid CA certificate for its port";
+                "the Gateway's spec.tls.frontend has no valid CA certificate for this port";
             self.rejection = Some(ConditionReason::new("NoValidCACertificate", message));
         }
         let allows_insecure_fallback = validation.allows_insecure_fallback();

@@ -73,7 +73,7 @@ pub(super) fn unusable_regex<'a>(matches: impl Iterator<Item = &'a Match>) -> Op
             if n_large > MAX_LARGE_REGEXES {
                 return Some(format!(
                     "the route has more than {MAX_LARGE_REGEXES} regular expressions with large \
-                     counts of repetitions. Use + or * instead."
+                     repetition counts. Use + or * instead."
                 ));
             }
             compiled = path::compile_full(text);

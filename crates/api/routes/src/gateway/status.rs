@@ -7,8 +7,8 @@ use serde::Deserialize;
 use super::backend::BACKEND_NOT_FOUND;
 use super::{CONTROLLER, ParentRef, RouteSpec};
 
-/// A route of any kind, with its status. The type `Route`, which controllers evaluate, has no
-/// status.
+/// A route of any kind, with its status. This is a separate type because `Route`, which the
+/// controllers use, leaves out the status.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct RouteWithStatus {
@@ -54,7 +54,8 @@ impl RouteParentStatus {
         self.controller_name == CONTROLLER
     }
 
-    /// Why the Gateway does not accept the route, if it does not.
+    /// The condition that says why the Gateway rejected the route, or `None` if there is no
+    /// rejection.
     pub fn rejection(&self) -> Option<&Condition> {
         self.condition("Accepted", "False")
     }

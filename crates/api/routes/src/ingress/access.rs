@@ -35,7 +35,7 @@ const SECRET_TYPE: Syntax<&str> = Syntax {
 const SATISFY: Syntax<&str> =
     Syntax { expected: "all or any", parse: |text| one_of(text, &["all", "any"]) };
 const SERVICE_URL: Syntax<ExternalAuth> = Syntax {
-    expected: "an http or https URL whose host is a fixed name or $host, with no variables but common ones such as $request_uri",
+    expected: "an http or https URL whose host is a fixed name or $host, and which uses only common variables such as $request_uri",
     parse: parse_auth_url,
 };
 
@@ -107,8 +107,8 @@ fn basic_auth(
     if sizes.sum::<usize>() > MAX_USERS_BYTES {
         let limit_kib = MAX_USERS_BYTES / 1024;
         let cause = format!(
-            "{named}, which has more than {limit_kib} KiB of users. Use auth-url for that many \
-             users."
+            "{named}, whose list of users is larger than {limit_kib} KiB. Use auth-url for that \
+             many users."
         );
         annotations.close(AUTH_SECRET, cause);
         return None;

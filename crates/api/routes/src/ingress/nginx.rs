@@ -159,7 +159,7 @@ fn check_regexes(rules: &mut [Rule], problems: &mut Vec<Problem>) {
             if n_large == MAX_LARGE_REGEXES + 1 {
                 problems.push(Problem::closed(format!(
                     "the Ingress has more than {MAX_LARGE_REGEXES} regular expressions with large \
-                     counts of repetitions. Use + or * instead."
+                     repetition counts. Use + or * instead."
                 )));
             }
         }

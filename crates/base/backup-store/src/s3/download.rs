@@ -1,4 +1,5 @@
-//! Streams an object, and resumes where a connection broke.
+//! Downloads an S3 object as a stream. If the connection breaks, the download resumes at the same
+//! offset.
 
 use std::sync::Arc;
 
@@ -17,7 +18,8 @@ use super::S3;
 use super::session::with_timeout;
 use crate::Content;
 
-/// The attempts to read one chunk: from the current response, and from up to ten new ones.
+/// Each chunk is first read from the current response. If that fails, the object is requested again
+/// up to ten times.
 const READ_CHUNK: Policy = Policy::attempts(11);
 
 struct Download {

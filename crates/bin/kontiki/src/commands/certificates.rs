@@ -281,6 +281,6 @@ fn print(status: &GetCertificatesResponse) {
         step => println!("\nA rotation is in progress. Its last step was {step:?}."),
     }
     if !status.behind.is_empty() {
-        println!("Not adopted yet by: {}", status.behind.join(", "));
+        println!("Still waiting for: {}", status.behind.join(", "));
     }
 }

@@ -1,7 +1,7 @@
 //! `kontiki config`: shows and changes the settings of the cluster.
 //!
-//! The replicas validate the values, and report where each value comes from. This command only
-//! sends the changes and prints the reports.
+//! The control-plane replicas validate the values, and report where each value comes from. This
+//! command only sends the changes and prints the reports.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -77,7 +77,8 @@ type Changes = BTreeMap<String, Option<String>>;
 pub async fn run(args: Args) -> Result<()> {
     let client = Client::new(args.kubeconfig.load_with_failover().await?)?;
     // Use one connection for all requests, so that writes go to the replica that has just reported
-    // its settings. A replica of an earlier release could accept a key that it does not know.
+    // its settings. Another replica might run an earlier release, and store a key that it does not
+    // know without validating the value.
     let mut connection = client.connect().await?;
     let settings = Settings::get(&mut connection).await?;
     let (changes, format) = match args.action {
@@ -142,8 +143,9 @@ fn assignments(values: &[String], from_files: &[String]) -> Result<Changes> {
     Ok(changes)
 }
 
-/// Expands each name to the keys that it is a prefix of, such as `backup` to `backup.to`. An
-/// unknown name is kept, so that it is later reported as an error.
+/// Returns the changes that remove the named settings. A name also stands for all keys below it, so
+/// `backup` includes `backup.to`. An unknown name is kept, so that it is later reported as an
+/// error.
 fn removals(settings: &Settings, names: &[String]) -> Changes {
     let known = settings.by_key();
     let mut changes = Changes::new();
@@ -216,9 +218,9 @@ async fn write(connection: &mut Connection, mut changes: Changes) -> Result<()> 
 /// Writes all objects. Dry runs come first, so that nothing is written if any object would be
 /// refused.
 async fn write_all(connection: &mut Connection, writes: &[Write]) -> Result<()> {
-    // The dry run of a backup bucket is refused if no access key is stored. So if there is no key
-    // yet, the new key is stored before the remaining dry runs, and is removed again if one of them
-    // fails.
+    // The server refuses an S3 bucket for backups, even in a dry run, unless an access key is
+    // already stored. So if this command sets the first access key, it stores the key before the
+    // remaining dry runs. If one of those dry runs fails, the key is removed again.
     let mut first_key = None;
     if writes.len() > 1 {
         for write in writes {
@@ -348,8 +350,8 @@ fn source(row: &Row<'_>, names_replicas: bool) -> String {
     text
 }
 
-/// Prints the problems of all keys, because a change of one key can cause a problem with another
-/// key.
+/// Prints warnings about the settings. Problems are reported even for keys that are not shown,
+/// because changing one key can cause a problem with another key.
 fn warn_of_problems(settings: &Settings, is_shown: impl Fn(&str) -> bool) {
     for (key, rows) in settings.by_key() {
         for row in &rows {
@@ -362,10 +364,10 @@ fn warn_of_problems(settings: &Settings, is_shown: impl Fn(&str) -> bool) {
         }
     }
     for name in settings.names(ReplicaState::Outdated) {
-        output::warn(&format!("{name} is left out, because it runs an earlier release"));
+        output::warn(&format!("replica {name} is not shown, because it runs an earlier release"));
     }
     for name in settings.names(ReplicaState::Unreachable) {
-        output::warn(&format!("{name} is left out, because it does not answer"));
+        output::warn(&format!("replica {name} is not shown, because it does not answer"));
     }
 }
 

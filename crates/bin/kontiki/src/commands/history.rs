@@ -98,7 +98,7 @@ pub async fn run(args: Args) -> Result<()> {
         let fields: Vec<String> = differences.map(|it| it.path).collect();
         let mut summary = summarize(version.change, &fields, version.n_contents);
         if includes_later_changes(version) {
-            summary += " (shown as controllers left it)";
+            summary += " (includes later changes by controllers)";
         }
         let (author, time) = version.author();
         vec![version.revision.to_string(), time, author, summary]
@@ -186,7 +186,7 @@ fn summarize(change: ChangeType, fields: &[String], n_contents: u64) -> String {
 
 fn describe(change: ChangeType) -> &'static str {
     match change {
-        ChangeType::Initial => "(as it was when history begins)",
+        ChangeType::Initial => "(state at the start of the history)",
         ChangeType::Created => "created",
         ChangeType::Changed => "changed",
         ChangeType::Deleted => "deleted",

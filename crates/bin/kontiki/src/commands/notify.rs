@@ -1,4 +1,5 @@
-//! `kontiki notify`: tests the destinations of notifications, and silences findings.
+//! `kontiki notify`: sends test notifications, and silences the notifications about findings. A
+//! finding is a problem that the cluster's health checks have detected.
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Subcommand;

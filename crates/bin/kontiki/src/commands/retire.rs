@@ -1,13 +1,16 @@
-//! `kontiki retire`: takes a dead machine out of the cluster, and restores its claims elsewhere.
+//! `kontiki retire`: takes a dead machine out of the cluster, and gives the PersistentVolumeClaims
+//! whose volumes were on that machine new volumes on other nodes. A claim gets its files from a
+//! standby copy, which is then promoted to be the volume, or from a backup.
 //!
 //! ```text
 //! revoke ─▶ remove the replica ─▶ delete the Node ─▶ delete its pods ─▶ promote or restore each claim
 //! ```
 //!
 //! The order matters. The node's certificates are revoked first, so that the machine cannot return
-//! halfway through. The replica is removed before the Node, because the replica is found by the
-//! Node's addresses. Pods and volumes name their node themselves, so a repeated command still finds
-//! them after the Node is gone.
+//! halfway through. The machine's control-plane replica is removed before the Node, because the
+//! command needs the Node's addresses to find that replica. Pods and volumes can come last, because
+//! they contain the name of their node. If the command is run again, it still finds them after the
+//! Node is gone.
 
 mod machine;
 mod plan;

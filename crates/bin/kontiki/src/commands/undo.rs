@@ -105,7 +105,7 @@ async fn undo_apply(args: &Args, id: &ApplyId) -> Result<()> {
     let missing = &rollback.missing;
     if !missing.is_empty() {
         output::warn(&format!(
-            "the history has no change that you may see at these revisions: {missing}"
+            "these revisions are not in the history, or you may not see them: {missing}"
         ));
     }
     let is_blocked = |step: &RollbackStep| {

@@ -326,9 +326,9 @@ fn new_settings(
             && let Some(route) = used.shadowed_route(cidr)
         {
             println!(
-                "The cluster takes {cidr} out of this machine's route to {route}, so hosts in that \
-                 range become unreachable. If you need them, create the cluster with another \
-                 {flag}."
+                "The cluster's network {cidr} overlaps this machine's route to {route}. Other \
+                 hosts with an address in the cluster's network become unreachable. If you need \
+                 those hosts, create the cluster with another {flag}."
             );
         }
     }

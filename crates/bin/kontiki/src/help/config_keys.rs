@@ -1,5 +1,6 @@
-//! Checks that `docs/reference/configuration.md` lists exactly the keys that the code accepts. The
-//! tables of the cluster settings are generated from their declarations by `UPDATE_GOLDEN=1`.
+//! Checks that `docs/reference/configuration.md` lists exactly the keys that the code accepts. Run
+//! these tests with `UPDATE_GOLDEN=1` to regenerate the page's tables of cluster settings from the
+//! declarations in the code.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +17,8 @@ fn section(title: &str) -> &'static str {
     PAGE.split("\n## ").find_map(|text| text.strip_prefix(title)?.strip_prefix('\n')).unwrap()
 }
 
-/// The contents of the code spans, without the brackets around the name of a table.
+/// Returns the contents of the code spans in `text`. The brackets around the name of a TOML table
+/// are removed.
 fn code_spans(text: &str) -> impl Iterator<Item = String> {
     text.split('`').skip(1).step_by(2).map(|span| span.trim_matches(['[', ']']).to_owned())
 }
@@ -29,7 +31,8 @@ fn documented(title: &str) -> BTreeSet<String> {
     rows.flat_map(|row| code_spans(row.split(" | ").next().unwrap())).collect()
 }
 
-/// The keys of a config, which serde lists when it meets an unknown one.
+/// Returns the keys that the config type `T` accepts. They are taken from serde's error message for
+/// an unknown key, which lists all expected keys.
 fn accepted<T: DeserializeOwned>() -> BTreeSet<String> {
     let error = kontiki_config::parse::<T>("unknown = 1").err().unwrap().to_string();
     code_spans(error.split_once("expected").unwrap().1).collect()

@@ -12,7 +12,8 @@ use kontiki_io::style::{Style, write_stdout_line};
 use self::render::Line;
 use self::topic::Topic;
 
-/// Longer lines are hard to read. This is also the width of output that goes to a pipe.
+/// The maximum width of the output, because longer lines are hard to read. Output to a pipe always
+/// has this width.
 const MAX_WIDTH: usize = 100;
 /// The layout needs this many columns, even in a terminal that has fewer.
 const MIN_WIDTH: usize = 40;
@@ -33,7 +34,8 @@ pub struct Args {
     search: Vec<String>,
 }
 
-/// The definition of `kontiki help` for every argument that is not the name of a command.
+/// Returns the clap definition of `kontiki help` that is used if the argument is not the name of a
+/// command.
 pub fn command() -> clap::Command {
     <Args as clap::Args>::augment_args(clap::Command::new("help"))
         .about("Print the help of a command or a page of the manual, or search the manual")

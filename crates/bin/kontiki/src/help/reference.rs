@@ -22,7 +22,7 @@ fn check_page(name: &str, content: &str) {
     assert!(fs::read_to_string(path).unwrap() == page, "{name} is outdated; run `{UPDATE}`");
 }
 
-/// Escapes what Markdown would interpret outside of code spans.
+/// Escapes the characters that are special in Markdown, except within code spans.
 fn escape(text: &str) -> String {
     let mut escaped = String::new();
     let mut is_code = false;

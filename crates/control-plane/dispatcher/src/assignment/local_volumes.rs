@@ -1,4 +1,7 @@
-//! Tells agents which local volumes they must not mount yet after a restore of the cluster.
+//! Tells the nodes' agents which local volumes they must not mount yet.
+//!
+//! After the cluster has been restored from a snapshot, a PersistentVolume may point to an outdated
+//! copy of its files. It must not be mounted until it has been checked against the nodes' records.
 
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::PersistentVolume;
@@ -6,8 +9,8 @@ use kontiki_base::resources::PERSISTENT_VOLUMES;
 use kontiki_state::{Object, Snapshot};
 use kontiki_volume_copies::{UNCHECKED, awaits_check};
 
-/// Returns the JSON of an assigned object. A local volume that must not be mounted yet gets the
-/// annotation `UNCHECKED`.
+/// Returns the JSON of an object that is sent to a node. A local volume that must not be mounted
+/// yet gets the annotation `UNCHECKED`.
 pub(super) fn marked_json(object: &Object, snapshot: &Snapshot) -> Bytes {
     if object.key.resource == PERSISTENT_VOLUMES
         && let Ok(volume) = object.typed::<PersistentVolume>()

@@ -1,4 +1,5 @@
-//! Decodes the messages that an agent sends on a tunnel, until a message ends the tunnel.
+//! Decodes the messages that a node's agent sends on a tunnel, up to the final `End` message. A
+//! tunnel is the gRPC stream that carries the data of one request to a node, such as an `exec`.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -13,11 +14,13 @@ use kontiki_proto::node::tunnel_request::Message;
 
 use super::{Incoming, end_status};
 
-/// How long an agent may take to deliver the rest of the input after the client has gone.
+/// How long the tunnel stays open after the client has disconnected, so that the agent can pass the
+/// client's remaining input to the process in the container.
 const INPUT_TIMEOUT: Duration = Duration::from_secs(3600);
 
 pub(super) struct Frames {
-    /// The messages, and the tunnel's permit. Only `drop` takes them.
+    /// The agent's messages, and the permit that counts this tunnel against the limit of open
+    /// tunnels. This is `Some` until `drop` runs.
     open: Option<(Incoming, Box<dyn Send>)>,
     has_ended: bool,
 }
@@ -65,8 +68,8 @@ impl Stream for Frames {
 }
 
 impl Drop for Frames {
-    /// Keeps discarding the output until the agent closes the tunnel. Otherwise the process could
-    /// block on a write, and never read the input that is still on its way.
+    /// Keeps discarding the output until the agent closes the tunnel. Otherwise the process in the
+    /// container could block on a write, and never read the input that is still on its way.
     fn drop(&mut self) {
         // If there is no tokio runtime, the replica itself is shutting down.
         if let Some((mut incoming, permit)) = self.open.take()

@@ -1,8 +1,9 @@
 //! Lists sandboxes and containers, even if the list is too large for one CRI message.
 //!
-//! CRI has no paging, includes all annotations in a list, and sends no message above 16 MiB. A few
-//! dozen pods can exceed that. In that case, the ids are read from containerd's directories, and
-//! each item is requested separately. Items that have ended never change, so they are cached.
+//! CRI returns a whole list in one message, including all annotations, and a message is limited to
+//! 16 MiB. A few dozen pods can exceed that limit. In that case, the ids are read from containerd's
+//! directories, and each sandbox or container is requested separately. Those that have stopped
+//! never change, so they are cached.
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
@@ -24,8 +25,8 @@ use super::messages::{
 use super::{CALL_TIMEOUT, features, file_error, if_found, records};
 use crate::{Result, labels};
 
-/// After a list was too large, how long to wait before requesting it whole again. The attempt is
-/// expensive, because containerd encodes the whole list before it fails.
+/// How long to wait before requesting a whole list again after it was too large. A failed attempt
+/// is expensive, because containerd encodes the whole list before it fails.
 const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 const CONCURRENT_REQUESTS: usize = 4;
 
@@ -43,7 +44,7 @@ struct List<T> {
 }
 
 trait Item: Clone + Send + Sync {
-    /// The directory in the root of the CRI plugin that has an entry for each item.
+    /// The subdirectory of the CRI plugin's root directory that has one entry for each item.
     const DIRECTORY: &str;
 
     fn get(connection: &Connection, id: &str) -> impl Future<Output = Result<Self>> + Send;
@@ -76,8 +77,8 @@ pub(super) async fn list_containers(
         Ok::<_, Status>(found.containers)
     };
     if !filter.pod_sandbox_id.is_empty() {
-        // There is no fallback for this filter, because the status of a container does not name its
-        // sandbox.
+        // Requesting each container separately cannot work for this filter, because the status of a
+        // container does not say which sandbox it belongs to.
         return Ok(whole.await?);
     }
     connection.lists.containers.get(connection, &filter.label_selector, whole).await
@@ -94,8 +95,8 @@ impl<T: Item> List<T> {
         let overflowed_at = if is_of_one_pod { None } else { *self.overflowed_at.lock() };
         if overflowed_at.is_none_or(|at| at.elapsed() >= RETRY_INTERVAL) {
             match whole.await {
-                // `ResourceExhausted` comes from containerd's size limit, and `OutOfRange` from
-                // this client's.
+                // `ResourceExhausted` comes from containerd's size limit, and `OutOfRange` comes
+                // from the size limit of this gRPC client.
                 Err(it) if matches!(it.code(), Code::ResourceExhausted | Code::OutOfRange) => {
                     *self.overflowed_at.lock() = Some(Instant::now());
                 }

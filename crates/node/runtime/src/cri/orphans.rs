@@ -1,9 +1,9 @@
-//! Removes *orphans*: containers and sandboxes that exist in containerd, but that its CRI plugin
-//! has lost track of.
+//! Removes orphans. An orphan is a container or sandbox that exists in containerd, but is unknown
+//! to containerd's CRI plugin.
 //!
-//! That happens if the plugin cannot undo a failed start, or cannot load a container on a full
-//! disk. The plugin then lets a new container take the orphan's name. With two containers of the
-//! same name, containerd fails at its next start.
+//! An orphan is left behind if the plugin cannot undo a failed start, or cannot load a container on
+//! a full disk. The plugin then lets a new container take the orphan's name. With two containers of
+//! the same name, containerd fails at its next start.
 
 use std::collections::BTreeMap;
 
@@ -16,15 +16,15 @@ use super::{CALL_TIMEOUT, Cri, if_found};
 use crate::{Result, labels};
 
 const BELONGS_TO_CRI: &str = r#"labels."io.cri-containerd.kind""#;
-/// The labels from which containerd's names are made.
+/// The labels whose values make up the name of a container or sandbox in containerd.
 const NAME_LABELS: [&str; 5] =
     [labels::POD_UID, labels::POD_NAME, labels::POD_NAMESPACE, labels::CONTAINER, labels::ATTEMPT];
 
 impl Cri {
-    /// Removes the orphans whose name would be made from these labels.
+    /// Removes the orphans that have the same name as a container or sandbox with these `labels`.
     pub(super) async fn remove_orphans(&self, labels: &BTreeMap<String, String>) -> Result<()> {
         let condition = |name: &&str| Some(format!(",labels.{name:?}=={:?}", labels.get(*name)?));
-        // The sandboxes of other clients lack our labels.
+        // If a label is missing, another CRI client has created the sandbox, so leave it alone.
         let Some(has_name) = NAME_LABELS.iter().map(condition).collect::<Option<String>>() else {
             return Ok(());
         };
@@ -37,7 +37,8 @@ impl Cri {
                 continue;
             }
             tracing::info!(id, "removing a container that containerd has lost track of");
-            // A broken shim must not keep the pod from starting.
+            // Only log this error, so that a broken shim process does not keep the pod from
+            // starting.
             if let Err(error) = if_found(self.delete_task(&id).await) {
                 tracing::warn!(%error, id, "failed to stop an orphaned container");
             }

@@ -1,5 +1,5 @@
 //! Builds images through Docker Engine's API, for machines that lack the `docker` command. This
-//! uses the classic builder, because BuildKit needs a session with its own client.
+//! uses the classic builder, because BuildKit only works through a session with a BuildKit client.
 
 use std::collections::HashMap;
 
@@ -18,7 +18,8 @@ pub struct BuildSpec {
     pub target: Option<String>,
     pub platform: Option<String>,
     pub network: Option<String>,
-    /// An entry for `/etc/hosts`, as `NAME:ADDRESS`. bollard can only pass one.
+    /// An entry for `/etc/hosts`, as `NAME:ADDRESS`. The bollard crate supports only one such
+    /// entry.
     pub extra_host: Option<String>,
     pub shm_size_bytes: Option<i32>,
     pub cache_from: Vec<String>,
@@ -64,7 +65,7 @@ impl Docker {
             }
         }
         for tag in other_tags {
-            // Without `tag`, the engine takes it from the repository's name.
+            // If `tag` is `None`, the engine parses `repo` as `NAME:TAG`.
             let options = TagImageOptions { repo: Some(tag.clone()), tag: None };
             client.tag_image(first_tag, Some(options)).await?;
         }

@@ -23,7 +23,7 @@ use crate::{Error, Image, Result, Runtime};
 #[derive(Serialize, Deserialize)]
 struct Entry {
     boot_id: String,
-    /// The id of the image that had the reference before the pull. That image is known to be
+    /// The id of the image that the reference pointed to before the pull. That image is known to be
     /// intact.
     previous_id: Option<String>,
 }
@@ -34,8 +34,9 @@ pub(super) struct Journal {
     boot_id: String,
 }
 
-/// A guard that removes the record of a pull if the pull is cancelled. A leftover record would,
-/// after a reboot, hide an image that somebody has since built or loaded under that name.
+/// A guard that removes the record of a pull if the pull is cancelled. If the record stayed, an
+/// image that somebody later builds or loads under the same name would be treated as damaged after
+/// the next reboot.
 struct Cancellation<'a>(&'a Journal, &'a str);
 
 impl Drop for Cancellation<'_> {
@@ -47,11 +48,11 @@ impl Drop for Cancellation<'_> {
 }
 
 impl Docker {
-    /// Makes pulls and loads durable, and keeps the records for that in `dir`. The engine must be
-    /// on this machine.
+    /// Protects pulled and loaded images from power cuts, and keeps the journal in `dir`. The
+    /// engine must be on this machine.
     #[must_use]
     pub fn with_pull_journal(mut self, dir: PathBuf) -> Self {
-        // Without an id, no reboot is noticed, but images are still synced.
+        // If the boot id cannot be read, reboots go unnoticed, but images are still synced.
         let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
         self.journal = Some(Journal { dir, boot_id });
         self
@@ -90,8 +91,8 @@ impl Journal {
         fetch: impl Fn() -> BoxFuture<'a, Result<Image>>,
     ) -> Result<Image> {
         if let Some(Entry { previous_id, .. }) = self.interrupted(reference) {
-            // Complete the pull first, because damaged layers can only be removed together with an
-            // image.
+            // Docker can only remove layers by removing an image that uses them. So complete the
+            // interrupted pull first, and then remove the resulting image.
             let suspect = fetch().await?;
             if previous_id.as_ref() != Some(&suspect.id) {
                 tracing::warn!(
@@ -117,8 +118,8 @@ impl Journal {
         fetched
     }
 
-    /// The record of a pull that an earlier boot left unfinished. An unreadable record is ignored:
-    /// it was never synced, so the pull had not begun.
+    /// Returns the record of a pull that was still running when the machine went down. An
+    /// unreadable record is ignored: it was never synced, so the pull had not begun.
     fn interrupted(&self, reference: &str) -> Option<Entry> {
         let entry: Entry = serde_json::from_slice(&fs::read(self.path(reference)).ok()?).ok()?;
         (entry.boot_id != self.boot_id).then_some(entry)
@@ -147,7 +148,7 @@ fn write(dir: &Path, path: &Path, entry: &Entry) -> io::Result<()> {
 
 async fn sync_store(engine: &dyn Runtime) -> Result<()> {
     let root = PathBuf::from(engine.info().await?.root_dir);
-    // Without root's rights, only a parent of the engine's directory can be opened.
+    // Only root can open the engine's directory, so fall back to the nearest readable ancestor.
     let Some(dir) = root.ancestors().find_map(|dir| File::open(dir).ok()) else {
         return Ok(());
     };

@@ -1,11 +1,12 @@
-//! Describes an image in Docker Engine for commands, including whether it came from a registry.
+//! Looks up an image in Docker Engine for Kontiki's command line, and finds out whether the image
+//! came from a registry.
 //!
 //! How the origin is detected depends on the engine's image store:
 //!
 //! - The classic store records a digest for a repository only after a pull or a push.
-//! - The containerd store reports a digest for every tag, so that proves nothing. Recent engines
-//!   record the image's origin as its `identity`. Otherwise, an image counts as pulled if its index
-//!   has platforms that were never downloaded.
+//! - The containerd store reports a digest for every tag, so a digest proves nothing. Recent
+//!   engines record the origin in the image's `identity` field. Without that field, an image counts
+//!   as pulled if its index lists platforms that were never downloaded.
 
 use bollard::models::ImageInspect;
 use bollard::query_parameters::ListImagesOptions;
@@ -14,7 +15,7 @@ use super::{CALL_TIMEOUT, Docker, convert, with_tag};
 use crate::images::name::Name;
 use crate::{Error, Result};
 
-/// An image under one of its names.
+/// The details of an image that was looked up by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NamedImage {
     pub id: String,
@@ -27,7 +28,8 @@ pub struct NamedImage {
     /// The digests of the uncompressed layers, starting with the lowest.
     pub layers: Vec<String>,
     pub size_bytes: u64,
-    /// Whether the registry in this name is known to have had this image.
+    /// Whether the image is known to have been pulled from, or pushed to, the registry that is part
+    /// of the requested name.
     pub is_from_registry: bool,
 }
 
@@ -59,8 +61,8 @@ impl Docker {
     }
 
     /// Whether an image's index lists platforms that the engine does not have. That indicates a
-    /// pull, because a build produces every manifest of its index. An engine that lists no
-    /// manifests (before API 1.47) counts as having pulled the image.
+    /// pull, because a build produces every manifest of its index. Engines before API 1.47 list no
+    /// manifests. For those engines, this returns true.
     async fn lacks_platforms(&self, name: &Name<'_>) -> Result<bool> {
         let options = ListImagesOptions {
             filters: Some([("reference".to_owned(), vec![name.familiar()])].into()),
@@ -73,7 +75,8 @@ impl Docker {
     }
 }
 
-/// Whether the image came from the registry of `name`, if the engine has recorded that.
+/// Whether the image came from the registry of `name`. Returns `None` if the engine has not
+/// recorded the image's origin.
 fn recorded_origin(name: &Name<'_>, image: &ImageInspect, is_classic_store: bool) -> Option<bool> {
     let is_same_repository = |reference: &String| {
         let other = Name::parse(reference);

@@ -1,4 +1,4 @@
-//! Lists and reads the engine's own volumes, so that commands can copy them into a cluster.
+//! Lists and reads Docker volumes, so that Kontiki's command line can copy them into a cluster.
 
 use std::collections::BTreeMap;
 
@@ -105,7 +105,7 @@ impl Docker {
         Ok((id, archive))
     }
 
-    /// Removes the container of [`Self::read_volume`], but not its volume.
+    /// Removes the container that [`Self::read_volume`] has created. The volume is kept.
     pub async fn close_volume(&self, container: &str) -> Result<()> {
         let options = RemoveContainerOptions { force: true, v: false, link: false };
         Ok(self.client(CALL_TIMEOUT).await?.remove_container(container, Some(options)).await?)

@@ -15,7 +15,8 @@ impl Fake {
         self.0.state.lock().unreachable = unreachable;
     }
 
-    /// Delays the answers to calls, like an engine behind a socket that systemd keeps open.
+    /// Delays the responses to calls. This imitates an engine that is not running while systemd
+    /// keeps its socket open.
     pub fn set_stalled(&self, is_stalled: bool) {
         self.0.state.lock().is_stalled = is_stalled;
     }

@@ -1,4 +1,5 @@
-//! An image store in memory, which loads OCI archives and shares their blobs as containerd does.
+//! The fake runtime's in-memory image store. It loads OCI archives, and images share identical
+//! blobs, as they do in containerd.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read as _};
@@ -87,8 +88,8 @@ fn refused(error: io::Error) -> Error {
 }
 
 impl Fake {
-    /// From now on, the engine has only the images of the OCI archives that it loads. Calling this
-    /// again empties the store.
+    /// Switches the fake runtime to an empty image store, so that it only has the images that are
+    /// later loaded from OCI archives. Calling this again empties the store.
     pub fn use_empty_image_store(&self) {
         self.0.state.lock().images.store = Some(Store::default());
     }

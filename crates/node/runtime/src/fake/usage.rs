@@ -22,7 +22,7 @@ impl Fake {
         self.0.state.lock().usage.disk_bytes = bytes;
     }
 
-    /// Makes the measurements of a namespace's containers hang.
+    /// Makes requests for memory and disk usage hang for the containers in `namespace`.
     pub fn set_measurements_hang(&self, namespace: &str) {
         self.0.state.lock().usage.hanging_namespace = Some(namespace.to_owned());
     }

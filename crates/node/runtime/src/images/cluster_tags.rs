@@ -1,4 +1,5 @@
-//! The tags under which nodes store cluster images in their container runtime.
+//! The tags under which nodes store cluster images in their container runtime. A cluster image is
+//! an image that a user has uploaded to the cluster instead of to a registry.
 //!
 //! Several nodes and clusters can share an engine. Each node therefore has its own tag for an
 //! image, `kontiki.internal/CLUSTER/NODE/NAMESPACE/NAME:ID`. The engine deletes the image when the
@@ -9,7 +10,8 @@ use kontiki_cluster_images::{ClusterImage, HOST};
 use super::sha256_hex;
 use crate::{Result, Runtime};
 
-/// The cluster's id and the node's name are hashed, because they need not be valid in a tag.
+/// The length of the CLUSTER and NODE parts of a tag. These parts are hashes, because a cluster's
+/// id or a node's name may not be valid in a tag.
 const HASH_CHARS: usize = 12;
 
 /// The tags of one node.
@@ -46,7 +48,7 @@ pub async fn remove_cluster(runtime: &dyn Runtime, cluster_id: &str) -> Result<(
     remove_below(runtime, &cluster_prefix(cluster_id)).await
 }
 
-/// Whether a name in a runtime belongs to any node of any cluster.
+/// Whether an image name is one of these tags, no matter of which node or cluster.
 pub fn is_cluster_tag(name: &str) -> bool {
     name.split_once('/').is_some_and(|(registry, _)| registry == HOST)
 }

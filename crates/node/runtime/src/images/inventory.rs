@@ -8,7 +8,7 @@ pub struct ImageList {
     pub images: Vec<NodeImage>,
 }
 
-/// Agents of earlier releases report only the id and the tags.
+/// An image on a node. Agents of earlier releases report only the id and the tags.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeImage {

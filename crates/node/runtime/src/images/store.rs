@@ -1,5 +1,5 @@
-//! Low-level access to the layers and tags of a runtime's images. A node needs it to store and
-//! export cluster images.
+//! Low-level access to the layers and tags of a runtime's images. A node needs this access to store
+//! and export the images that users upload to the cluster.
 
 use futures::future::BoxFuture;
 use serde::Deserialize;
@@ -32,8 +32,8 @@ pub enum Blobs {
     /// Docker's classic store keeps only unpacked layers, each on top of those below it. An image's
     /// id is the digest of its config.
     Unpacked,
-    /// Docker's containerd image store has blobs, but does not reveal them. An image's id is the
-    /// digest of its manifest or index.
+    /// Docker's containerd image store has blobs, but Docker's API cannot read them. An image's id
+    /// is the digest of its manifest or index.
     Hidden,
     /// containerd has a blob for each layer, unless `discard_unpacked_layers` or a power cut has
     /// removed it. An image's id is the digest of its config.

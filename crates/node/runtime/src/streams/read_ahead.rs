@@ -69,7 +69,8 @@ fn size(chunk: &Result<Output>) -> usize {
     content + size_of_val(chunk)
 }
 
-/// Copies a chunk, because even a short one keeps a whole read buffer alive.
+/// Copies a chunk into an allocation of its own. Otherwise even a short chunk would keep the whole
+/// read buffer in memory.
 fn compact(chunk: Output) -> Output {
     match chunk {
         Output::Stdout(bytes) => Output::Stdout(Bytes::copy_from_slice(&bytes)),
@@ -77,7 +78,8 @@ fn compact(chunk: Output) -> Output {
     }
 }
 
-/// Completes when a process of this machine has ended. Runtimes report that too late.
+/// Completes when the process `pid` has ended. This polls `/proc`, because runtimes report the exit
+/// too late to save the output.
 pub(crate) async fn process_exit(pid: u32) {
     let entry = format!("/proc/{pid}");
     while Path::new(&entry).exists() {

@@ -1,4 +1,5 @@
-//! Tests the removal of containers and sandboxes that CRI has lost track of.
+//! Tests the removal of containers and sandboxes that exist in containerd, but are unknown to
+//! containerd's CRI plugin.
 
 use kontiki_runtime::Runtime as _;
 use nix::sys::signal::{Signal, kill};
@@ -15,7 +16,8 @@ async fn restart(node: &mut Node) {
     node.restart_containerd().await;
 }
 
-/// Hides a container from CRI, as a failed cleanup does. An empty value removes a label.
+/// Makes the CRI plugin forget a container, as happens after a failed cleanup. Setting the kind to
+/// an empty value removes the label by which the plugin finds its containers at startup.
 async fn hide(node: &mut Node, id: &str) {
     set_kind(id, "");
     restart(node).await;
@@ -77,7 +79,7 @@ async fn task_that_cri_does_not_know_prevents_no_removal() {
     node.cri.remove("kontiki_a").await.unwrap();
     node.cri.remove(&web).await.unwrap();
     assert_only(&other);
-    // Kill the shim, which stays idle if its sandbox ends before its other tasks. On a real node,
-    // the agent does this.
+    // containerd's shim process never exits if the sandbox ends before the pod's other tasks, so
+    // kill it here. On a real node, the agent kills such shims.
     let _ = kill(shim, Signal::SIGKILL);
 }

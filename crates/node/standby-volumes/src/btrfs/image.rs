@@ -1,5 +1,5 @@
-//! Creates, mounts and grows the image file that holds a copy's file system, and manages its loop
-//! device.
+//! Each copy of a volume is a btrfs file system in an image file. This module creates, mounts and
+//! grows that file, and manages its loop device.
 
 use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
@@ -14,13 +14,13 @@ use tokio::task::spawn_blocking;
 use super::Btrfs;
 use super::programs::{btrfs, command, run};
 
-/// The smallest size of an image. In a smaller one, the metadata of btrfs leaves too little room
+/// The smallest size of an image. In a smaller image, the metadata of btrfs leaves too little room
 /// for files.
 const MIN_BYTES: u64 = 256 << 20;
 const MOUNT_OPTIONS: &str = "nodiscard";
 
-/// Held from checking the free space until the space has been allocated, so that two copies do not
-/// count on the same space.
+/// This lock is held from the check for free disk space until the space has been allocated, so that
+/// two copies do not count on the same space.
 static ALLOCATING: Mutex<()> = Mutex::const_new(());
 
 /// The disk space that a copy of this size takes.
@@ -57,8 +57,8 @@ impl Btrfs {
     }
 
     pub(super) async fn format(&self, size_bytes: u64) -> Result<()> {
-        // The directory is private, because the machine's users must reach neither the lease's key
-        // nor setuid files that a stream has created.
+        // Other users of the machine must not enter the directory. It contains a secret key in
+        // `state.json`, and may contain setuid files that were received from another node.
         let create = || {
             DirBuilder::new().mode(0o700).create(&self.folder)?;
             fs::create_dir(self.mount_point())?;
@@ -67,15 +67,15 @@ impl Btrfs {
         create().with_context(|| format!("cannot create {}", self.folder.display()))?;
         self.allocate(image_bytes(size_bytes)).await?;
         // With mixed block groups, metadata cannot run out of space while there is still room for
-        // data, so nobody has to run `btrfs balance`. Their smaller tree nodes also halve the bytes
-        // that a database's commit writes.
+        // data, so nobody has to run `btrfs balance`. Mixed block groups also use smaller tree
+        // nodes, which halves the bytes that are written when a database commits.
         let mut mkfs =
             command("mkfs.btrfs", "--quiet --nodiscard --mixed --data single --metadata single");
         run(mkfs.arg(self.image())).await.map(drop)
     }
 
-    /// Grows the image to `bytes`, and allocates its blocks now. btrfs turns read-only if its
-    /// device runs out of space later.
+    /// Grows the image to `bytes`, and allocates the disk blocks right away. A sparse image could
+    /// run out of disk space later, and btrfs would then become read-only.
     async fn allocate(&self, bytes: u64) -> Result<()> {
         let _allocating = ALLOCATING.lock().await;
         let file = File::options().write(true).open(self.image())?;
@@ -121,7 +121,8 @@ impl Btrfs {
         }
         let source = device.clone();
         let target = self.mount_point();
-        // `nodev` keeps a stream from creating a device file and writing to it.
+        // Without `nodev`, a stream from another node could make `btrfs receive` create a device
+        // file and write to that device.
         let flags = MsFlags::MS_NODEV | MsFlags::MS_NOATIME;
         let mounting =
             move || mount(Some(&*source), &target, Some("btrfs"), flags, Some(MOUNT_OPTIONS));
@@ -152,7 +153,8 @@ impl Btrfs {
         self.change(btrfs("filesystem resize max").arg(self.mount_point())).await
     }
 
-    /// Unmounts the file system lazily. Containers that have mounted it keep it until they end.
+    /// Unmounts the file system lazily. Containers that have mounted the volume can use it until
+    /// they end.
     pub fn unmount(&self) -> Result<()> {
         if self.mount_point().try_exists()? && self.is_mounted()? {
             let path = self.mount_point();

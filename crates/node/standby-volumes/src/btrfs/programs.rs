@@ -19,7 +19,7 @@ use crate::ByteStream;
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// The timeout of a program that reads or writes a whole volume.
 const COPY_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-/// How long a stream may pause.
+/// How long [`feed`] waits for the next chunk of its input.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How much of a program's output is kept.
 const MAX_OUTPUT_BYTES: u64 = 1024;

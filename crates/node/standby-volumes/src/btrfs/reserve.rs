@@ -29,8 +29,8 @@ impl Btrfs {
         if outcome.is_err() && self.is_nearly_full() && self.release_reserve().await? {
             outcome = run(command).await;
         }
-        // Only the owner keeps a reserve. A standby has no pods, and needs the space to receive the
-        // files of a full owner.
+        // Only the writable copy of a volume keeps a reserve. No pods write to the read-only copy
+        // on the other node, and that copy needs all of its space to receive a full volume.
         if self.is_writable()? {
             self.fill_reserve().await?;
         } else {
@@ -50,8 +50,8 @@ impl Btrfs {
         Ok(exists)
     }
 
-    /// Allocates as much of the reserve as there is space for. The next change tries to allocate
-    /// the rest.
+    /// Allocates as much of the reserve as there is space for. The next call of [`Self::change`]
+    /// tries to allocate the rest.
     async fn fill_reserve(&self) -> Result<()> {
         let path = self.reserve_path();
         let filled = spawn_blocking(move || {

@@ -1,4 +1,7 @@
 //! Tests of volume copies on real btrfs file systems. They need root, loop devices and btrfs-progs.
+//!
+//! A volume has a writable copy (the owner) and a read-only copy (the standby). The tests assign
+//! these roles with an `Order`, as the control plane does.
 
 use std::ops::Deref;
 use std::os::unix::fs::symlink;
@@ -165,14 +168,14 @@ async fn older_or_damaged_stream_never_replaces_a_copy() {
     let (header, whole) = source.changes_for(&standby).await;
     let mut flipped = whole.clone();
     flipped[whole.len() / 2] ^= 1;
-    // The last command, which ends the stream, has ten bytes.
+    // Cutting off ten bytes removes exactly the command that marks the end of the stream.
     for damaged in [&[], &whole[..whole.len() / 2], &whole[..whole.len() - 10], &flipped] {
         assert!(standby.accept((header, damaged.to_vec())).await.is_err());
     }
     standby.order(owner(false)).await;
     assert_eq!(fs::read_to_string(standby.file("row")).unwrap(), "kept");
 
-    // A restored control plane may take the owner for the standby.
+    // After a restore from an old snapshot, the control plane may tell the owner to be the standby.
     assert!(standby.order(STANDBY).await.error.unwrap().contains("newer files"));
     assert!(standby.accept((header, whole)).await.is_err());
     assert!(!standby.is_redundant(u64::MAX).await.unwrap());

@@ -1,6 +1,9 @@
-//! Implements both ends of the lease that a standby grants to the owner of a volume. If the owner
-//! cannot renew the lease, its pods are fenced: they lose their network, so that the standby can be
-//! promoted safely.
+//! Keeps two nodes from serving the same volume after a failover.
+//!
+//! A volume has a writable copy (the owner) on one node, and a read-only copy (the standby) on
+//! another. The standby grants the owner a lease, and this module implements both sides. If the
+//! owner cannot renew the lease, its pods are fenced, which means that they are cut off from the
+//! network. The standby can then safely become the writable copy.
 //!
 //! The owner starts the lease's clock before it sends its request, and the standby starts it after
 //! receiving the request. So the owner's pods are cut off before the standby considers the lease
@@ -16,8 +19,9 @@ use super::VolumeCopy;
 use crate::{Deadline, FileSystem, State};
 
 const RENEWAL_PERIOD: Duration = Duration::from_secs(2);
-/// After this time without a renewal, the owner reports the lease as lost. The leader can use the
-/// rest of the lease's duration to turn fencing off.
+/// After this time without a renewal, the owner reports the lease as lost. The lease has not
+/// expired yet at that point, so the control plane still has time to turn fencing off before the
+/// pods lose their network.
 const LOST_AFTER: Duration = Duration::from_secs(10);
 /// How much longer the standby waits before it considers a lease expired. This covers clocks that
 /// run at different rates, and packets that are still on their way.
@@ -26,12 +30,12 @@ const EXPIRY_MARGIN: Duration = Duration::from_secs(5);
 pub(super) struct Leases {
     /// The end of the owner's lease.
     deadline: Option<Deadline>,
-    /// The outcome of the last attempt to pass `deadline` on to the kernel.
+    /// The outcome of the last attempt to tell the kernel to cut off the pods at `deadline`.
     fenced: Option<Result<()>>,
     last_grant: Instant,
     last_grant_unix_ms: u64,
-    /// The revision at which the lease was revoked. Unlike [`State::revoked_at`], this takes effect
-    /// before the state has been saved.
+    /// The revision of the control plane's request that revoked the lease. Unlike
+    /// [`State::revoked_at`], this takes effect before the state has been saved.
     revoked_at: Option<u64>,
 }
 
@@ -76,8 +80,8 @@ impl Leases {
 }
 
 impl<F: FileSystem> VolumeCopy<F> {
-    /// Returns whether the lease is granted to a request that has been authenticated with `key`,
-    /// and records the grant.
+    /// Handles a request for the lease that was authenticated with `key`. Returns whether the lease
+    /// is granted, and records the time of the grant.
     pub fn grant_lease(&self, key: &str) -> bool {
         let mut leases = self.leases.lock();
         let state = self.state.lock();
@@ -90,8 +94,8 @@ impl<F: FileSystem> VolumeCopy<F> {
         is_granted
     }
 
-    /// Puts the sandboxes of new pods under the lease, if the volume uses fencing. No container may
-    /// start before this succeeds.
+    /// If the volume uses fencing, makes new pods lose their network too when the lease expires. No
+    /// container may start before this succeeds.
     pub async fn fence_new_pods(&self) -> Result<()> {
         let _fencing = self.fencing.lock().await;
         if !self.state().is_fenced {

@@ -1,4 +1,5 @@
-//! Takes, sends, receives and deletes a copy's snapshots.
+//! Takes, sends, receives and deletes the snapshots of a volume. The writable copy of the volume
+//! (the owner) sends snapshots to keep the read-only copy on another node (the standby) up to date.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,9 +61,10 @@ impl<F: FileSystem> VolumeCopy<F> {
         Ok((header, stream.boxed()))
     }
 
-    /// Receives a snapshot that replaces the copy's current one. The new snapshot must descend from
-    /// the current one, because anything else could replace newer files with older ones. So only an
-    /// empty standby accepts a full copy.
+    /// Receives a snapshot that replaces the standby's current snapshot. The stream must contain
+    /// the changes since that current snapshot, because any other stream could replace newer files
+    /// with older files. A stream of the whole volume is therefore only accepted by an empty
+    /// standby.
     pub async fn receive(&self, header: StreamHeader, stream: ByteStream) -> Result<()> {
         let StreamHeader { snapshot, parent } = header;
         let _disk = self.lock().await?;
@@ -80,8 +82,8 @@ impl<F: FileSystem> VolumeCopy<F> {
             "the snapshot is not a successor of the standby's newest snapshot"
         );
         self.retain(|it| Some(*it) == parent).await?;
-        // Stop receiving if the copy is promoted. A stalled stream from a dead machine must not
-        // delay the promotion.
+        // Stop receiving if this copy is promoted to be the owner. A stalled stream from a dead
+        // machine must not delay the promotion.
         let promoted = async { drop(orders.wait_for(|it| !is_standby(it)).await) };
         tokio::select! {
             biased;
@@ -92,8 +94,9 @@ impl<F: FileSystem> VolumeCopy<F> {
         self.retain(|it| *it == snapshot).await
     }
 
-    /// Deletes the owner's snapshots if the volume is nearly full and the standby has been absent
-    /// for long. The snapshots hold on to deleted files, and would fill the volume. Never returns.
+    /// Deletes the owner's snapshots if the volume is nearly full and the standby has not fetched a
+    /// snapshot for a long time. Deleted files take up space for as long as a snapshot contains
+    /// them. Never returns.
     pub(super) async fn keep_space(&self) {
         loop {
             sleep(SPACE_CHECK_PERIOD).await;

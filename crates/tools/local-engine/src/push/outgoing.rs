@@ -1,4 +1,4 @@
-//! An image that is about to be pushed, from the Docker Engine or from an archive.
+//! Reads an image from the Docker Engine or from an archive, in order to push it to a cluster.
 //!
 //! `docker save` is slow for a large image, so it is avoided where possible. It only runs if the
 //! engine does not reveal the image's ID, or if the cluster asks for an upload.
@@ -59,7 +59,7 @@ impl<'a> Outgoing<'a> {
         Self { id: saved.id().to_owned(), offer, content: Content::Saved(saved) }
     }
 
-    /// The reference under which a namespace keeps the image.
+    /// Returns the reference that the image will have in the cluster.
     pub fn reference(&self, namespace: &str, name: &str) -> Result<ClusterImage> {
         ClusterImage::new(namespace, name, &self.id).with_context(|| {
             format!("invalid name {name:?}: expected lower-case letters, digits and dashes")
@@ -89,8 +89,8 @@ fn config_id(image: &NamedImage) -> Option<String> {
     if image.is_config_id {
         return image.id.strip_prefix("sha256:").map(str::to_owned);
     }
-    // If a node uses this engine too, it tagged the image after an earlier push. That tag contains
-    // the digest.
+    // A node of the cluster may use the same Docker Engine. If the image was pushed before, that
+    // node has given it a tag that contains the digest.
     let of_nodes = image.tags.iter().filter(|it| it.split('/').next() == Some(HOST));
     let mut ids = of_nodes.filter_map(|it| Some(it.rsplit_once(':')?.1));
     ids.find(|id| is_digest(&format!("sha256:{id}"))).map(str::to_owned)

@@ -17,8 +17,8 @@ const MAX_NAME_BYTES: usize = 63;
 
 #[derive(Debug, clap::Args)]
 pub struct PushArgs {
-    /// The name of an image in the local Docker Engine, or an image archive. An archive needs no
-    /// Docker
+    /// The name of an image in the local Docker Engine, or an image archive. Pushing an archive
+    /// does not need Docker
     #[arg(value_name = "IMAGE|ARCHIVE")]
     source: String,
     /// Namespace whose pods may run the image [default: the context's]
@@ -43,7 +43,7 @@ pub async fn push(args: PushArgs) -> Result<()> {
         ensure!(Reference::parse(&source).is_some(), neither());
         engine = images::engine().await.with_context(|| {
             format!(
-                "{source} is not a file, and the Docker Engine cannot be asked for such an image"
+                "{source} is not a file, and looking it up as an image in the Docker Engine failed"
             )
         })?;
         let image = engine.named_image(&source).await?.with_context(neither)?;

@@ -1,4 +1,5 @@
-//! Finds the node and the replicas of a machine, and makes sure that they are dead.
+//! Finds the Node and the control-plane replicas of a machine, and checks that none of them is
+//! still running.
 
 use std::net::SocketAddr;
 

@@ -1,5 +1,6 @@
 //! The plan that `kontiki retire` shows before it asks for confirmation: what it will remove, what
-//! happens to each claim, and how much data is lost.
+//! happens to each PersistentVolumeClaim with a volume on the dead machine, and how much data is
+//! lost.
 
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_apimachinery::time::{human_since, rfc3339};
@@ -17,8 +18,8 @@ use super::machine::Machine;
 pub(super) struct Plan<'a> {
     pub(super) name: &'a str,
     pub(super) machine: Machine,
-    /// When the node's certificates were last revoked. An earlier run of the command may have done
-    /// that.
+    /// When the node's certificates were last revoked. This may be set because the command has been
+    /// run before.
     pub(super) revoked_ms: Option<u64>,
     pub(super) pods: Vec<Pod>,
     pub(super) claims: Vec<StrandedClaim>,
@@ -28,8 +29,8 @@ pub(super) struct Plan<'a> {
 
 /// What happens to a claim whose volume is on the dead machine.
 pub(super) enum Action<'a> {
-    /// Use the standby copy at this location. The number is the time of its files, in Unix
-    /// milliseconds.
+    /// Use the standby, a read-only copy of the volume at this location on another node. The number
+    /// is the time at which that copy was made, in Unix milliseconds.
     Promote(&'a Location, u64),
     /// Restore this backup on the named node.
     Restore(&'a str, &'a Backup),
@@ -76,8 +77,8 @@ impl Plan<'_> {
         }
     }
 
-    /// Returns the time up to which changes count as lost. If the Node is already deleted, the real
-    /// time is unknown, and the current time is an upper bound.
+    /// Returns when the machine went down, for estimating how much data is lost. If the Node is
+    /// already deleted, that time is unknown, so this returns the current time as an upper bound.
     fn down_since_ms(&self) -> u64 {
         self.machine.down_since_ms().unwrap_or_else(|| SystemClock::shared().unix_ms())
     }
@@ -131,7 +132,7 @@ impl Plan<'_> {
         match self.action(claim) {
             Action::Promote(copy, unix_ms) => {
                 println!(
-                    "  promote the standby of {name} on {}, a copy of {}",
+                    "  promote the standby of {name} on {}, last updated at {}",
                     copy.node,
                     rfc3339(unix_ms)
                 );
@@ -143,7 +144,7 @@ impl Plan<'_> {
             Action::Restore(target, backup) => {
                 let id = short_id(backup);
                 let time = taken_at(backup);
-                println!("  restore {name} on {target} from the backup {id} of {time}");
+                println!("  restore {name} on {target} from the backup {id} taken at {time}");
                 println!(
                     "    this loses up to {} of changes",
                     human_since(0, self.lost_ms(backup.unix_ms))
@@ -154,11 +155,11 @@ impl Plan<'_> {
                     );
                 }
                 if claim.is_of_earlier_claim(backup) {
-                    println!("    the backup is of an earlier claim with this name");
+                    println!("    the backup was taken from an earlier claim with this name");
                 }
                 if claim.n_unreadable > 0 {
                     let unreadable = counted(claim.n_unreadable, "backup");
-                    println!("    {unreadable} cannot be read, and may be newer");
+                    println!("    {unreadable} cannot be read, and may be newer than this backup");
                 }
             }
             Action::Empty(target) => {

@@ -211,8 +211,8 @@ fn check_settings(settings: &InheritedSettings, to: &Path) -> Option<String> {
     }
     let error = kontiki_backups::validate(settings.backup.as_ref()?).err()?;
     Some(format!(
-        "the replica takes no backups unless you correct the table [backup] of {} before it \
-         starts: {error:#}",
+        "the table [backup] in {} is invalid. Correct it before you start the replica, or the \
+         replica takes no backups. Cause: {error:#}",
         to.join(INHERITED).display()
     ))
 }

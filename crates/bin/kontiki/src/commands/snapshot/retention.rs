@@ -71,7 +71,7 @@ pub fn keep(dir: &Path, newest: &Path, n_kept: usize) -> Result<()> {
         println!("  removed         {}", old.display());
     }
     if let n_left @ 1.. = n_others - earlier.len() {
-        println!("  skipped         {n_left} that cannot be identified as this cluster's");
+        println!("  skipped         {n_left} that may not belong to this cluster");
     }
     Ok(())
 }

@@ -24,7 +24,10 @@ pub fn check(layout: &Layout, settings: &Settings, given: Option<&Path>) -> Resu
     let invalid = |name: &str| {
         let path = path.display();
         let generated = layout.config(name);
-        format!("{name} cannot use a value of {path}, or an edit of {}", generated.display())
+        format!(
+            "{name} cannot use a value that is set in {path} or was edited in {}",
+            generated.display()
+        )
     };
     // Processes tolerate some values that they have run with, so unchanged configs are not checked.
     for server in configs.servers.iter().filter(|it| it.is_customized) {

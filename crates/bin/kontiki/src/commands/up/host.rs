@@ -11,7 +11,9 @@ use kontiki_network::linux::host::has_address;
 
 /// The cluster remembers each value until it is given again.
 #[derive(Debug, Default, clap::Args)]
-#[command(next_help_heading = "If detection goes wrong (remembered; `auto` detects again)")]
+#[command(
+    next_help_heading = "Override detected values (kept for later starts; `auto` resets one)"
+)]
 pub struct HostArgs {
     /// Address of the nodes [default: that of the default route, followed when it changes]
     #[arg(long, value_name = "IP", conflicts_with = "node_interface")]

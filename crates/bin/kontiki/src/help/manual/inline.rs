@@ -7,11 +7,13 @@ use kontiki_io::style::{Span, Style};
 #[derive(Debug, Clone)]
 pub struct Piece {
     pub span: Span,
-    /// Whether the piece is something to copy, so that a line should not break inside it.
+    /// Whether readers may want to copy the piece, such as a command. Lines do not break inside
+    /// such a piece.
     pub is_literal: bool,
 }
 
-/// `topic` names the page that contains the text, because links are relative to that page.
+/// Splits a paragraph into styled pieces. `topic` names the page that contains the paragraph, and
+/// is used to resolve relative links.
 pub fn pieces(text: &str, topic: &str) -> Vec<Piece> {
     let mut pieces = Vec::new();
     add_pieces(text, topic, Style::Plain, &mut pieces);
@@ -24,7 +26,7 @@ fn add_pieces(mut text: &str, topic: &str, mut style: Style, pieces: &mut Vec<Pi
         if first == '`'
             && let Some((code, rest)) = after_first.split_once('`')
         {
-            // Backticks stay, because they are all that marks code in output without colour.
+            // Keep the backticks, because nothing else marks code if the output has no colour.
             pieces.push(Piece { span: style.of(format!("`{code}`")), is_literal: true });
             text = rest;
         } else if let Some(rest) = text.strip_prefix("**") {
@@ -76,7 +78,8 @@ fn link(text: &str) -> Option<Link<'_>> {
     Some(Link { label: &text[..label_end], target, rest })
 }
 
-/// Says how a reader in a terminal gets to the target of a link on the page `topic`.
+/// Returns the text to print in place of a link's target: a URL, a `kontiki help` command or a path
+/// in the source tree. `topic` is the page that contains the link.
 fn destination(target: &str, topic: &str) -> String {
     if target.contains(':') {
         return target.to_owned();

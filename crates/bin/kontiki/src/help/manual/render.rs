@@ -42,7 +42,7 @@ pub fn render(markdown: &str, topic: &str, width: usize) -> Vec<Line> {
     layout.lines
 }
 
-/// What a line of Markdown starts.
+/// The kind of Markdown block that begins at a line.
 #[derive(PartialEq, Eq)]
 enum Block {
     Blank,
@@ -57,7 +57,7 @@ enum Block {
     Paragraph,
 }
 
-/// `text` is a line without its indentation.
+/// Returns the kind of block that begins with the line `text`, which must not be indented.
 fn block_at(text: &str) -> Block {
     let first_word = text.split(' ').next().unwrap_or_default();
     let is_number = first_word.strip_suffix('.').is_some_and(|it| it.parse::<u8>().is_ok());
@@ -105,7 +105,8 @@ impl Layout<'_> {
         self.wrap("", "", &with_style(pieces(text, self.topic), Style::Strong));
     }
 
-    /// The fences stay, because they show where the code ends in output without colour.
+    /// Lays out a code block. The lines of backticks around it are kept, because nothing else shows
+    /// where the code ends if the output has no colour.
     fn code(&mut self, fence: &str, indent: usize, source: &mut Peekable<Lines>) {
         self.lines.push(Line::Text(vec![Style::Faint.of(fence)]));
         let list_indent = " ".repeat(indent);
@@ -115,7 +116,8 @@ impl Layout<'_> {
         self.lines.push(Line::Text(vec![Style::Faint.of(FENCE)]));
     }
 
-    /// `prefix` is the indentation of the first line, followed by the marker of a list item.
+    /// Lays out a paragraph or a list item. `prefix` is the indentation of the first line, followed
+    /// by the bullet or number if this is a list item.
     fn paragraph(&mut self, prefix: &str, first_line: &str, source: &mut Peekable<Lines>) {
         let mut text = first_line.to_owned();
         while let Some(line) = source.next_if(|line| continues_paragraph(prefix, line)) {
@@ -127,7 +129,7 @@ impl Layout<'_> {
 
     fn table(&mut self, header: &str, source: &mut Peekable<Lines>) {
         let mut rows = vec![self.cells(header)];
-        // The second line only has dashes.
+        // Skip the line of dashes below the header.
         source.next();
         while let Some(line) = source.next_if(|line| block_at(line.trim_start()) == Block::Table) {
             rows.push(self.cells(line));
@@ -145,7 +147,7 @@ impl Layout<'_> {
     }
 
     fn cells(&self, row: &str) -> Vec<Vec<Piece>> {
-        // A cell contains a vertical bar as `\|`, even within a code span.
+        // A vertical bar inside a cell is escaped as `\|`, even within a code span.
         let row = row.trim().replace("\\|", "\0");
         let cells = row.split_terminator('|').skip(1);
         cells.map(|cell| pieces(&cell.trim().replace('\0', "|"), self.topic)).collect()
@@ -204,7 +206,8 @@ impl Layout<'_> {
                 self.lines.push(Line::Text(std::mem::replace(&mut line, vec![prefix.into()])));
                 column = prefix.len();
             } else if index > 0 {
-                // The space before faint text is faint too, so that a search omits both.
+                // The search skips faint text. Make the space before such text faint too, so that
+                // no stray space is left in search results.
                 let is_faint = word[0].style == Style::Faint;
                 line.push(if is_faint { Style::Faint.of(" ") } else { " ".into() });
                 column += 1;
@@ -218,8 +221,9 @@ impl Layout<'_> {
     }
 }
 
-/// Outside of a list, a line that happens to start with a number, such as "5. Then", continues the
-/// sentence of the line before. Only the number 1 starts a list there.
+/// Whether `line` continues the current paragraph. Outside of a list, a numbered line only starts a
+/// new list if its number is 1. Any other number, as in "5. Then", is taken as the end of a wrapped
+/// sentence.
 fn continues_paragraph(prefix: &str, line: &str) -> bool {
     let text = line.trim_start();
     match block_at(text) {

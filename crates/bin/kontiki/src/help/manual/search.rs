@@ -11,9 +11,11 @@ use super::render::{Line, render};
 const POINTS_FOR_TITLE: usize = 8;
 /// The points for each word that occurs in the heading of the section.
 const POINTS_FOR_HEADING: usize = 6;
-/// The points if the text has all words next to each other, as it does for a pasted message.
+/// The points if the section contains the query as a phrase, which is typical when the user has
+/// pasted an error message.
 const POINTS_FOR_PHRASE: usize = 10;
-/// Each occurrence in the text is one point. The limit keeps long sections from always winning.
+/// Each occurrence of a word in the text earns one point, up to this limit. The limit keeps long
+/// sections from always winning.
 const MAX_POINTS_FOR_TEXT: usize = 4;
 
 /// The section of a page that matches best.
@@ -23,7 +25,7 @@ pub struct Hit<'a> {
     pub reference: String,
     /// The title of the page and the heading of the section.
     pub title: String,
-    /// The paragraph, row or line of code in the section that contains the most words.
+    /// The paragraph, row or line of code in the section that contains the most words of the query.
     pub line: String,
     score: usize,
 }

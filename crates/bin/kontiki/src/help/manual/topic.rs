@@ -10,7 +10,8 @@ use crate::commands::Cli;
 use crate::help::visible_subcommands;
 
 const MAX_SUGGESTIONS: usize = 5;
-/// The share of characters that a name must have in common with a misspelled one.
+/// A name is only suggested if it has at least this fraction of its characters in common with the
+/// name that the user typed.
 const MIN_SIMILARITY: f32 = 0.75;
 
 /// A page of the manual, or one section of a page.
@@ -21,8 +22,10 @@ pub struct Topic {
 }
 
 impl Topic {
-    /// Accepts a topic, the file name of a page if only one page has that name, and the path of a
-    /// page in the source, which processes of earlier releases print. `#SECTION` may follow.
+    /// Parses the name of a page, optionally followed by `#SECTION`. The name can be a full topic
+    /// (`operate/lost-quorum`), a file name that only one page has (`lost-quorum`), or a path
+    /// (`docs/operate/lost-quorum.md`). Paths are accepted because the messages of earlier releases
+    /// contain them.
     pub fn parse(text: &str) -> Result<Self, String> {
         // A topic that is copied from a message often includes the punctuation around it.
         let text = text.trim_matches(['.', ',', '(', ')', '`']).to_lowercase();
@@ -121,7 +124,8 @@ fn choice(page: &Page) -> (String, String) {
     (page.topic.to_owned(), page.title.to_owned())
 }
 
-/// Appends one command line for each choice, which is an argument and a description.
+/// Appends a `kontiki help` command to `message` for each choice. A choice consists of the
+/// command's argument and a description.
 fn with_choices(message: &str, choices: Vec<(String, String)>) -> String {
     let width = choices.iter().map(|(argument, _)| argument.len()).max().unwrap_or(0);
     let mut text = format!("{message}\n");

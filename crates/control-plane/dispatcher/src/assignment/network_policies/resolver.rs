@@ -135,7 +135,7 @@ impl Builder<'_> {
         let mut policy = self.policy(spec);
         let mut json = encode(&policy, proxy_field(proxy_rules))?;
         if self.n_addresses > MAX_ADDRESSES || json.len() > MAX_POLICY_BYTES {
-            excess = Some("its rules select too many pods in total; use fewer rules".to_owned());
+            excess = Some("its rules select too many pods in total. Use fewer rules.".to_owned());
         }
         if let Some(cause) = excess {
             // Without rules, the policy still isolates its pods.

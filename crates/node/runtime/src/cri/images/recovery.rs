@@ -21,7 +21,7 @@ impl Cri {
     /// Repairs the store once for each containerd process. Call this before every pull and load.
     /// After a failure, the next call tries again.
     pub(super) async fn recover_store(&self) {
-        // Without a socket, the caller's own call reports the error.
+        // If the socket is missing, the pull or load that follows fails and reports the error.
         let Ok(socket) = SocketId::of(&self.config.socket) else { return };
         let mut recovered = self.images.recovered.lock().await;
         if recovered.as_ref() == Some(&socket) {

@@ -1,7 +1,7 @@
-//! Unpacks the layers of a loaded image, and syncs each before it is committed.
+//! Unpacks the layers of a loaded image, and syncs each layer to disk before committing it.
 //!
-//! containerd's transfer service commits layers without syncing them. After a power cut their files
-//! would be empty, in every image that shares them.
+//! containerd's transfer service could unpack the layers too, but it commits them without syncing.
+//! After a power cut, the files of such a layer would be empty in every image that uses the layer.
 
 use std::time::Duration;
 
@@ -17,9 +17,9 @@ use crate::{Error, Result};
 const LAYER_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
 impl Cri {
-    /// Unpacks the missing layers of the image `id`, whose manifest is below `target`. Does nothing
-    /// unless containerd uses the default snapshotter. CRI then unpacks the layers for the image's
-    /// first container.
+    /// Unpacks the missing layers of the image `id`, whose manifest or index is `target`. If
+    /// containerd does not use the default snapshotter, this does nothing, and CRI unpacks the
+    /// layers when it creates the image's first container.
     pub(super) async fn unpack(&self, id: &str, target: &pb::Descriptor) -> Result<()> {
         if self.daemon_config().await.snapshotter != DEFAULT_SNAPSHOTTER {
             return Ok(());
@@ -42,7 +42,7 @@ impl Cri {
                 let key = format!("kontiki-unpack-{:016x}", SystemRandom.bits());
                 self.refer_to_snapshot(id, &key, &key).await?;
                 let unpacked = self.unpack_layer(&key, &parent, layer, &diff_id).await;
-                // The key is already gone if the layer was committed.
+                // Remove the temporary snapshot. It is already gone if the layer was committed.
                 let remove = self.snapshot_request(&key).await;
                 let removed = self.unary(pb::REMOVE_SNAPSHOT, remove, CALL_TIMEOUT).await;
                 unpacked.and(optional::<()>(removed))?;

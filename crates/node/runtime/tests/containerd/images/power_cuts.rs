@@ -10,7 +10,7 @@ use super::registry::{Behavior, Registry};
 use super::{load, simple};
 use crate::node::{DIR, Node, path, until};
 
-/// Kills containerd, runs a script in its directory, and starts it again.
+/// Kills containerd, runs a shell script in containerd's directory, and starts containerd again.
 async fn restart(node: &mut Node, script: &str) {
     node.kill_containerd();
     let status = Command::new("sh").args(["-ec", script]).current_dir(DIR).status();

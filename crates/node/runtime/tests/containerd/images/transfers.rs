@@ -1,4 +1,4 @@
-//! Tests loading an image from a transfer that omits layers which containerd already has.
+//! Tests loading an image whose sender has left out the layers that containerd already has.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -32,7 +32,8 @@ pub async fn restore_after_interruptions(layout: &Layout, containers: &Container
     loop {
         containers.wait_for_interruption().await;
         tracing::warn!(
-            "the nodes are interrupted. They start again when the Docker Engine responds."
+            "the nodes have lost their network or the Docker Engine. They will be started again \
+             when the Docker Engine responds."
         );
         let mut backoff = Backoff::new(ENGINE_POLL_INTERVAL, MAX_RETRY_PAUSE);
         loop {

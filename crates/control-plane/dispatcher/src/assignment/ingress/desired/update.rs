@@ -1,4 +1,5 @@
-//! Updates the desired routes and certificates, and returns the changes to send to nodes.
+//! Updates the routes and certificates that the nodes' proxies should have, and returns the changes
+//! to send to the nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,9 +22,9 @@ impl Desired {
         changes(snapshot, &old.objects, &self.objects)
     }
 
-    /// Recomputes the objects that derive from the changed `ingresses` and `secrets`. `ingresses`
-    /// holds both the old and the new state of each Ingress. Returns `None` and changes nothing if
-    /// a full rebuild is needed.
+    /// Recomputes only the routes and certificates that depend on the changed `ingresses` and
+    /// `secrets`. `ingresses` holds both the old and the new state of each Ingress. Returns `None`
+    /// and changes nothing if a full rebuild is needed.
     pub fn update(
         &mut self,
         snapshot: &Snapshot,
@@ -43,9 +44,12 @@ impl Desired {
             return Some(Vec::new());
         }
         let old = self.objects_of(&users, &secrets);
-        // Host reservations depend on which Ingresses use wildcards, and on whether any other
-        // object exists. A change of either needs a rebuild. The second test also covers disabled
-        // Ingresses, because there are no objects then.
+        // One of `self.objects` may list the hosts that are reserved for certain namespaces. Only a
+        // full rebuild updates that list. It depends on which Ingresses use wildcard hosts, and it
+        // is only sent while at least one other object exists. So rebuild if a changed Ingress has
+        // a wildcard, or if the list might be the only object that this update leaves untouched.
+        // The latter check also holds if Ingress support is disabled, because `self.objects` is
+        // empty then.
         let changes_wildcards =
             !collector.reserved.is_empty() && ingresses.iter().any(has_wildcard);
         if changes_wildcards || self.objects.len() <= old.len() + 1 {
