@@ -14,7 +14,7 @@ pub const INIT_CONTAINER_RESIZE: &str = "InPlacePodVerticalScalingInitContainers
 /// The action of a restart rule that restarts all containers of the pod.
 pub const RESTART_ALL_ACTION: &str = "RestartAllContainers";
 
-/// Whether any container of a pod has a restart rule that restarts all of them.
+/// Whether any container of a pod has a restart rule that restarts all of the pod's containers.
 pub fn may_restart_all_containers(spec: &PodSpec) -> bool {
     let containers = spec.init_containers.iter().flatten().chain(&spec.containers);
     let mut rules = containers.flat_map(|it| it.restart_policy_rules.iter().flatten());

@@ -1,34 +1,38 @@
-//! The annotations, labels, reasons and DNS names under which pod options appear.
+//! The names of the annotations, labels, reasons and DNS subdomain that pod options use. Pod
+//! options are Docker settings for which the Kubernetes API has no field.
 //!
 //! The names contain "compose", because `kontiki compose` uses the options to run Compose projects.
 //! They cannot change, because stored objects contain them and processes of other versions read
 //! them. Other code refers to these constants, so it need not know about Compose.
 
-/// The annotation of a pod that holds its [`PodOptions`](crate::PodOptions).
+/// The pod annotation that holds the [`PodOptions`](crate::PodOptions).
 pub const POD_ANNOTATION: &str = "kontiki.io/compose-options";
 
-/// The annotation of a headless Service that holds its [`Networks`](crate::Networks).
+/// The annotation on a headless Service that holds the Service's [`Networks`](crate::Networks).
 pub const NETWORKS_ANNOTATION: &str = "kontiki.io/compose-networks";
 
-/// The annotation of a pod that holds its [`Lifecycles`](crate::Lifecycles). Its value changes
-/// while the pod runs. It is separate from [`POD_ANNOTATION`], where an unknown field is an error,
-/// so that agents without [`LIFECYCLE_FEATURE`] still run the pod.
+/// The pod annotation that holds the [`Lifecycles`](crate::Lifecycles), which say when each
+/// container runs. The value changes while the pod runs.
+///
+/// Lifecycles are not part of [`POD_ANNOTATION`], because an unknown field there is an error. An
+/// agent without [`LIFECYCLE_FEATURE`] would then refuse to run the pod.
 pub const LIFECYCLE_ANNOTATION: &str = "kontiki.io/compose-lifecycle";
 
-/// An entry in a Node's `declaredFeatures`. It says that the agent follows lifecycles, and keeps
-/// the address of a service for its next pod.
+/// An entry in a Node's `declaredFeatures`. It says that the agent obeys [`LIFECYCLE_ANNOTATION`],
+/// and that the agent keeps the IP address of a Compose service for the service's next pod.
 pub const LIFECYCLE_FEATURE: &str = "KontikiComposeLifecycle";
 
-/// The prefix of the label that a pod has for each of its networks. The NetworkPolicy of a network
-/// selects the pods with its label, and admits them to each other.
+/// A pod has one label with this prefix for each Compose network that it belongs to. The
+/// NetworkPolicy of a network selects the pods with that network's label, and allows traffic
+/// between them.
 pub const NETWORK_LABEL_PREFIX: &str = "compose-network.kontiki.io/";
 
 /// The reason of an event in which a node reports that a container differs from what Compose would
 /// run. These events cover the differences that only the node can detect.
 pub const DIFFERENCE: &str = "ComposeDifference";
 
-/// The annotation of a pod whose containers never start. The node only pulls their images, and
-/// reports [`IMAGE_DESCRIBED`].
+/// Marks a pod that exists only to inspect images. The node pulls the images, never starts the
+/// containers, and reports [`IMAGE_DESCRIBED`].
 pub const DESCRIBE_IMAGE_ANNOTATION: &str = "kontiki.io/compose-describe-image";
 
 /// The waiting reason of a container in a pod with [`DESCRIBE_IMAGE_ANNOTATION`]. The message is a

@@ -1,4 +1,5 @@
-//! Compares the directories that nodes list with the PersistentVolumes that refer to them.
+//! Compares the volume directories that exist on the nodes with the cluster's PersistentVolumes.
+//! This finds directories that are missing, unused or outdated.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -74,7 +75,7 @@ impl LocalVolume {
             record: Record::of(volume),
             state: DirectoryState::of(volume),
             size_bytes: u64::try_from(capacity(volume).value()).ok(),
-            // An invalid annotation is left out, so that the next choice can replace it.
+            // An invalid annotation is ignored, so that a later command can overwrite it.
             choice: Choice::of(volume).ok().flatten(),
         })
     }
@@ -84,7 +85,7 @@ impl LocalVolume {
 pub enum Status {
     /// A volume refers to the directory, and the directory exists.
     Present,
-    /// The volume has not been used yet, or nothing is known about its past.
+    /// The volume has not been used yet, or it is unknown whether its directory was ever created.
     Pending,
     /// The directory existed once, but the node no longer lists it.
     Missing,
@@ -93,7 +94,7 @@ pub enum Status {
     /// A volume refers to the directory, but a move or a restore has given the claim a newer
     /// directory.
     Superseded,
-    /// The standby copy of a volume.
+    /// The directory is a volume's standby: a copy on a second node that can take over.
     Standby,
     /// The node could not be asked.
     Unknown,
@@ -116,7 +117,7 @@ pub struct Directory {
     /// complete.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub age_seconds: Option<u64>,
-    /// The latest modification of a file; 0 without files.
+    /// When a file in the directory was last modified. It is 0 if there are no files.
     pub modified_unix_seconds: Option<i64>,
     /// The claim's current copy, if this directory is outdated.
     pub superseded_by: Option<Location>,
@@ -148,8 +149,9 @@ impl Directory {
     }
 }
 
-/// Returns all directories, sorted by node and name. Also returns each claim's [`Choice`], merged
-/// from the volumes and the nodes.
+/// Returns all directories, sorted by node and name. Also returns each claim's [`Choice`], which
+/// says which directory is the claim's current one. The choices that the volumes and the nodes have
+/// stored are merged.
 ///
 /// Callers must fetch `listings` before `volumes`. A volume is created before its directory, so in
 /// the other order a new directory could look orphaned.
@@ -190,8 +192,8 @@ pub fn compare<'a>(
         directory.volume = Some(volume.name.clone());
         directory.claim.clone_from(&volume.claim);
         directory.size_bytes = directory.size_bytes.or(volume.size_bytes);
-        // After a restore of the cluster, the recorded standby can be the current copy. It is then
-        // not shown as a standby.
+        // After a restore of the cluster, the directory that the volume records as its standby may
+        // in fact be the current copy. Such a directory is not shown as a standby.
         let is_current =
             |copy: &Location| volume.choice.as_ref().is_some_and(|it| it.current == *copy);
         let standby = volume.record.as_ref().and_then(|it| it.standby.as_ref());

@@ -1,12 +1,12 @@
 //! Types that record which copy of a local volume is the current one.
 //!
-//! A move or a restore gives a claim a new directory and keeps the old one. The command records the
-//! new directory as a [`Choice`] in the PersistentVolume, and a controller sends the choice to
-//! every node that has a copy. The nodes store it on disk, so it survives a restore of the control
-//! plane from an older snapshot. After such a restore, local volumes are not mounted until the
-//! nodes have reported their choices.
+//! Moving or restoring a volume gives its claim a new directory and keeps the old directory. The
+//! command that does so records the new directory as a [`Choice`] in the PersistentVolume, and a
+//! controller sends the choice to every node that has a copy. The nodes store it on disk, so it
+//! survives a restore of the control plane from an older snapshot. After such a restore, local
+//! volumes are not mounted until the nodes have reported their choices.
 //!
-//! Not here: files and requests.
+//! This crate does not access files or send requests.
 
 pub mod inventory;
 pub mod standby;
@@ -19,20 +19,20 @@ use kontiki_apimachinery::meta::annotation;
 use kontiki_apimachinery::volumes::local_source;
 use serde::{Deserialize, Serialize};
 
-/// The annotation of a PersistentVolume that holds the [`Choice`] of its claim, as JSON.
+/// The PersistentVolume annotation that holds the [`Choice`] of the volume's claim, as JSON.
 pub const CHOICE: &str = "storage.kontiki.io/copies";
-/// An annotation that holds an [`epoch`]. On a Node, it is the epoch in which the node reported its
-/// choices. On a PersistentVolume, it is the epoch in which the volume was checked against those
-/// reports.
+/// An annotation that holds an [`epoch`], which counts the restores of the cluster. On a Node, it
+/// is the epoch in which the node reported its choices. On a PersistentVolume, it is the epoch in
+/// which the volume was checked against those reports.
 pub const CHECKED_EPOCH: &str = "storage.kontiki.io/checked-epoch";
-/// The annotation by which a replica tells an agent that a volume [`awaits_check`]. It is only sent
-/// to the agent, and never stored.
+/// The annotation by which a control-plane replica tells an agent that a volume [`awaits_check`].
+/// It is only sent to the agent, and never stored.
 pub const UNCHECKED: &str = "storage.kontiki.io/unchecked";
 /// The annotation of a PersistentVolume that is being moved. No pod starts with such a volume.
 pub const MOVING_TO: &str = "storage.kontiki.io/moving-to";
-/// The call of the built-in driver that stores a [`Choice`] on a node.
+/// The method of the built-in volume driver that stores a [`Choice`] on a node.
 pub const RECORD_CHOICE: &str = "RecordChoice";
-/// The call of the built-in driver that returns a node's choices as `choices`.
+/// The method of the built-in volume driver that returns a node's choices, in the field `choices`.
 pub const LIST_CHOICES: &str = "ListChoices";
 /// How many superseded directories are remembered for each claim. The list has to fit into an
 /// annotation.
@@ -55,7 +55,7 @@ impl Location {
         local_source(volume).map(|(node, name)| Self::new(node, name))
     }
 
-    /// The command that makes this directory the current copy of a claim that has a volume.
+    /// Returns the command line that replaces a claim's current volume with this directory.
     pub fn adopt_command(&self, claim: &str) -> String {
         format!("kontiki volume adopt {} --node {} --claim {claim} --replace", self.name, self.node)
     }
@@ -67,14 +67,15 @@ impl fmt::Display for Location {
     }
 }
 
-/// The directory that a command has chosen for a claim. Persisted: only add optional fields.
+/// The directory that a command has chosen for a claim. This type is persisted, so new fields must
+/// be optional.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Choice {
     /// As `namespace/name`.
     pub claim: String,
-    /// Orders the choices of a claim. A new generation exceeds that of every choice that the
-    /// command could see. It is also at least the current time in Unix milliseconds, so that it
-    /// exceeds the choices on nodes that are down.
+    /// Orders the choices of a claim. A new choice gets a higher generation than every choice that
+    /// the command could read. The command cannot read the choices on nodes that are down, so the
+    /// generation is also at least the current time in Unix milliseconds.
     pub generation: u64,
     pub current: Location,
     /// The directories that the claim used before, the most recent first.
@@ -123,8 +124,8 @@ impl Choice {
         }
     }
 
-    /// Combines two choices for one claim. The later choice wins, and supersedes all copies in the
-    /// other one.
+    /// Combines two choices for one claim. The later choice wins, and supersedes all copies that
+    /// the earlier choice names.
     #[must_use]
     pub fn merge(mut self, mut other: Self) -> Self {
         if (other.generation, &other.current) > (self.generation, &self.current) {
@@ -141,8 +142,8 @@ pub fn claim_of(volume: &PersistentVolume) -> Option<String> {
     Some(format!("{}/{}", claim.namespace.as_ref()?, claim.name.as_ref()?))
 }
 
-/// The number of restores and recoveries of the cluster before a revision of the store. Each
-/// restore or recovery adds 2^40 to the revision.
+/// Returns how many times the cluster had been restored or recovered when the store reached
+/// `revision`. Each restore or recovery adds 2^40 to the revision.
 pub const fn epoch(revision: u64) -> u64 {
     revision >> 40
 }

@@ -1,6 +1,9 @@
-//! The annotations of volumes of the class `standby`: the cluster's [`Record`] of a volume's
-//! copies, and the [`Policy`] that a claim asks for. `docs/design/standby-volumes.md` explains the
-//! design.
+//! Types for volumes of the StorageClass `standby`. Such a volume has two copies on different
+//! nodes. Pods use one copy, the owner. The other copy, the standby, receives snapshots of the
+//! owner. It can be promoted to be the new owner, for example when the owner's node fails.
+//!
+//! The types are stored in annotations: the [`Record`] of a volume's copies, and the [`Policy`]
+//! that a claim asks for. `docs/design/standby-volumes.md` explains the design.
 
 pub mod protocol;
 
@@ -13,16 +16,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::Location;
 
-/// The annotation of a PersistentVolume that holds its [`Record`], as JSON.
+/// The PersistentVolume annotation that holds the volume's [`Record`], as JSON.
 pub const RECORD: &str = "storage.kontiki.io/standby";
-/// The annotation of a claim that says how its standby is promoted: `automatic` or `manual`.
+/// The claim annotation that says how the standby is promoted: `automatic` or `manual`.
 pub const PROMOTION: &str = "storage.kontiki.io/promotion";
-/// The annotation of a claim that sets the age, in seconds, that its standby copy should not
-/// exceed.
+/// The claim annotation that sets how many seconds the standby may lag behind the owner.
 pub const MAX_AGE: &str = "storage.kontiki.io/max-age-seconds";
 const MAX_AGE_RANGE_S: RangeInclusive<u64> = 10..=86_400;
 
-/// The copies of a volume. Persisted: only add optional fields.
+/// The copies of a volume. This type is persisted, so new fields must be optional.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Record {
@@ -37,11 +39,12 @@ pub struct Record {
     pub last_switch: Option<Switch>,
     /// Why the standby copy is not being updated.
     pub copy_problem: Option<String>,
-    /// Why the automatic promotion that the claim asks for would not happen.
+    /// Why the standby cannot be promoted automatically, although the claim asks for that.
     pub promotion_problem: Option<String>,
 }
 
-/// Whether the owner's pods lose their network when the standby stops renewing the owner's lease.
+/// Fencing keeps two copies from serving clients at once. The owner must keep renewing a lease with
+/// the standby. If fencing is on and the lease expires, the owner's pods lose their network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fencing {
     Off,
@@ -94,7 +97,8 @@ impl Record {
     /// Reads a volume's record. Returns `None` for a volume of another class.
     ///
     /// An annotation that is invalid, or dates from before a restore of the volume, counts as
-    /// absent. This deletes no data: the copies that it named become orphans, and orphans are kept.
+    /// absent. This deletes no data: the copies that it named no longer belong to any volume, and
+    /// such copies are kept.
     pub fn of(volume: &PersistentVolume) -> Option<Self> {
         let owner = Location::of(volume).filter(|it| is_btrfs_handle(&it.name))?;
         let stored = annotation(&volume.metadata, RECORD)
@@ -109,9 +113,9 @@ impl Record {
     }
 }
 
-/// Whether a pod can be cut off by firewall rules in its network namespace. That excludes pods on
-/// the host's network, and pods with a RuntimeClass, because sandboxed runtimes can bypass the
-/// rules.
+/// Whether a pod can be cut off from the network by firewall rules in its network namespace. That
+/// excludes pods on the host's network, and pods with a RuntimeClass, because sandboxed runtimes
+/// can bypass the rules.
 pub fn can_be_fenced(pod: &Pod) -> bool {
     pod.spec
         .as_ref()

@@ -110,7 +110,7 @@ fn propose_error_status(error: &ProposeError) -> Status {
         }
         ProposeError::DiskFull => Status::new(
             Reason::ServiceUnavailable,
-            "the leader's disk is nearly full: free space on it",
+            "the leader's disk is nearly full. Free some space on that disk.",
         ),
         ProposeError::Stopping => stopping(),
     }

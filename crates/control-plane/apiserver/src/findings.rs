@@ -1,5 +1,5 @@
-//! Serves the findings of the leader's health checks. Each user only gets the parts of the report
-//! that they may read.
+//! Serves the findings (the detected problems) of the health checks that the leader runs. Each user
+//! only gets the parts of the report that they may read.
 
 use std::sync::Arc;
 
@@ -14,9 +14,9 @@ use crate::server::ApiServer;
 const NODES: &str = "nodes";
 const SITES: &[&str] = &["ingresses.networking.k8s.io", "httproutes.gateway.networking.k8s.io"];
 
-/// The main resources of each check. A user who may get all of a check's resources sees all of its
-/// findings, so an empty list means that all is well. Checks that are not listed concern replicas
-/// or the whole cluster.
+/// The main resources that each check examines. A user who may get all of these resources sees all
+/// findings of the check. For that user, no findings means that all is well. The checks that are
+/// not listed here examine control-plane replicas or the whole cluster.
 static CHECKED_RESOURCES: [(Check, &[&str]); 10] = [
     (Check::ADDRESSES, &["services"]),
     (Check::HTTPS, SITES),
@@ -33,10 +33,10 @@ static CHECKED_RESOURCES: [(Check, &[&str]); 10] = [
 /// How recent a report must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Freshness {
-    /// A report that is not older than the request, if the leader can afford to run the checks
-    /// again.
+    /// Asks the leader to run the checks again. The leader may return an older report if another
+    /// run would cost too much.
     New,
-    /// The report of the leader's last round of checks.
+    /// The report of the leader's last run of the checks.
     Cached,
 }
 
@@ -69,7 +69,7 @@ impl ApiServer {
     }
 }
 
-/// The part of a report that one request asks for and may read.
+/// Filters a report down to the parts that a request asks for and that its user may read.
 struct View<'a> {
     /// Empty for the whole cluster.
     namespace: &'a str,
@@ -133,7 +133,8 @@ impl View<'_> {
         Some(Coverage { check: coverage.check.clone(), summary: summary.to_owned(), unchecked })
     }
 
-    /// The reasons why an empty list of findings does not prove to this user that all is well.
+    /// Lists the reasons why there may be problems that this user does not see: the user lacks
+    /// permissions, or the check was incomplete.
     fn gaps(&self, coverage: &Coverage, resources: &[&str]) -> Vec<String> {
         let denied = resources.iter().copied().filter(|it| !(self.may_get)(it, self.namespace, ""));
         let denied = denied.collect::<Vec<_>>().join(", ");

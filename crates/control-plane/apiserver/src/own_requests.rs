@@ -1,4 +1,5 @@
-//! Requests that a replica's background tasks make to its own API, with an administrator's rights.
+//! Lets the background tasks of a control-plane replica call the replica's own API server, with an
+//! administrator's rights.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
@@ -28,13 +29,13 @@ pub fn server_context() -> Context {
 }
 
 impl ApiServer {
-    /// The same server for a task of the leader. Once the term of `store` is over, its writes fail
-    /// with a conflict.
+    /// Returns a handle to this server for a task that only the leader may run. `store` is tied to
+    /// one Raft term. After that term has ended, writes through the handle fail with a conflict.
     pub fn fenced(&self, store: Fenced<impl ReplicatedStore>) -> Self {
         self.with_backend(store, Vec::new())
     }
 
-    /// Creates an object of a built-in kind, unless one with its name exists.
+    /// Creates an object of a built-in kind, unless an object with the same name exists.
     pub async fn create_if_absent(
         &self,
         resource: &ResourceId,
@@ -51,8 +52,8 @@ impl ApiServer {
         }
     }
 
-    /// Records an Event, and logs a failure to do so. An Event with the same message for the same
-    /// object is not repeated until the first one has expired.
+    /// Records an Event. If that fails, the error is only logged. An Event with the same message
+    /// for the same object is not repeated until the first one has expired.
     pub async fn record_own_event(
         &self,
         involved: &ObjectReference,

@@ -1,8 +1,9 @@
 //! The catalog lists the snapshots that the backup destination should have. This module also checks
 //! the destination against it.
 //!
-//! Replicas cannot decrypt a snapshot, so the catalog records the checksum of each one. The catalog
-//! also distinguishes a destination that has lost its files from a new, empty destination.
+//! Replicas cannot decrypt a snapshot, so they verify it against a checksum that the catalog
+//! records. The catalog also distinguishes a destination that has lost its files from a new, empty
+//! destination.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,8 @@ use crate::name::BackupName;
 use crate::record::{self, Record};
 use crate::store::{Checksum, Store};
 
-/// The catalog has its own record, because the schedule's record changes with every heartbeat.
+/// The name under which the catalog is stored in the cluster. The catalog is separate from the main
+/// backup record, because that record is rewritten with every heartbeat of a running backup.
 pub(crate) const RECORD: &str = "backup-catalog";
 /// The catalog keeps this many snapshots. Older snapshots are no longer checked.
 const MAX_ENTRIES: usize = 1000;
@@ -27,8 +29,9 @@ const MISSING: &str = "is missing";
 pub(crate) struct Catalog {
     /// From the oldest to the newest.
     entries: Vec<Entry>,
-    /// The directory that is known to be shared, because one replica has seen another replica's
-    /// snapshot in it. Any other directory may be on each replica's local disk.
+    /// The destination directory, if it is known to be shared by the replicas. That is known once a
+    /// replica has seen another replica's snapshot in the directory. Until then, each replica may
+    /// have a local directory with that path.
     shared_folder: Option<String>,
 }
 
@@ -39,7 +42,8 @@ struct Entry {
     replica: String,
     /// `None` if the replica's release recorded no checksums.
     checksum: Option<Checksum>,
-    /// The number of the backup after which the file was last read.
+    /// When the file's checksum was last verified, given as the number of the newest backup at that
+    /// time.
     read_at: u64,
     /// Set once damage is found, so that the schedule reports a damaged file only once.
     is_damaged: bool,
@@ -59,8 +63,8 @@ pub(crate) struct Checker<'a> {
     pub(crate) store: &'a Store,
     pub(crate) consensus: &'a SharedReplica,
     pub(crate) replica: &'a str,
-    /// With `keep = 0`, something else removes the oldest snapshots, such as a bucket's lifecycle
-    /// rule.
+    /// Whether something other than Kontiki, such as a bucket's lifecycle rule, removes the oldest
+    /// snapshots. This is the case with the setting `keep = 0`.
     pub(crate) expires_externally: bool,
 }
 
@@ -271,8 +275,8 @@ impl Checker<'_> {
         Ok(result)
     }
 
-    /// Accepts the loss of the snapshots that this replica cannot see. Returns whether there were
-    /// any.
+    /// Removes the snapshots that this replica cannot find from the catalog, so that backups can
+    /// resume. Returns whether any snapshot was removed.
     pub(crate) async fn reset(&self) -> Result<bool> {
         let entries = self.catalog()?.entries;
         let stored = self.stored().await?;

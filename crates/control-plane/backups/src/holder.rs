@@ -1,5 +1,6 @@
-//! A replica holds a backup record while it takes a backup, so that no other replica starts the
-//! same backup. It sends heartbeats, and releases the record when the backup ends.
+//! Keeps two replicas from taking the same backup. The replicated backup record serves as a lock:
+//! the replica that takes a backup writes its ID into the record as the `holder`. That replica
+//! sends heartbeats while it works, and clears the `holder` when the backup ends.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -26,14 +27,14 @@ pub(crate) struct Holder {
 }
 
 impl Holder {
-    /// The record, unless it has been released or another replica has taken over.
+    /// Reads the record. Returns `None` if this replica is no longer the holder.
     fn read(&self) -> Option<Record> {
         let record = Record::read_named(&self.consensus, &self.record).ok()?;
         (record.holder.as_ref() == Some(&self.id)).then_some(record)
     }
 
-    /// Sends heartbeats until it is dropped. If they fail, the only harm is that another replica
-    /// takes a second backup.
+    /// Sends heartbeats until the future is dropped. If the heartbeats fail, the only harm is that
+    /// another replica takes a second backup.
     pub(crate) async fn keep(&self) -> Infallible {
         loop {
             sleep(HEARTBEAT_PERIOD).await;
@@ -47,7 +48,8 @@ impl Holder {
     /// Records the outcome and releases the record.
     pub(crate) async fn finish(&self, completed: Option<Completed>, failure: Option<Failure>) {
         let releasing = Record::update(&self.consensus, &self.record, |record| {
-            // An earlier attempt may have been committed after all.
+            // This update may be a retry of a write that was in fact committed. The holder is then
+            // already cleared, and nothing is left to do.
             if record.holder.take_if(|holder| *holder == self.id).is_some() {
                 record.last = completed.clone().or(record.last.take());
                 record.failure = failure.clone();
@@ -59,7 +61,7 @@ impl Holder {
     }
 }
 
-/// Counts a failure, and describes it for the record.
+/// Counts a failed backup in the metrics, and returns the description to store in the record.
 pub(crate) fn count_failure(error: &anyhow::Error, replica: &str, unix_ms: u64) -> Failure {
     METRICS.backup_failures_total.inc();
     Failure {

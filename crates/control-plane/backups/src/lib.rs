@@ -2,8 +2,11 @@
 //! S3. This crate also reads them back.
 //!
 //! ```text
-//! schedule (claims the period in the replicated `record`) ─▶ snapshot ─▶ encryption ─▶ store ─▶ catalog ─▶ retention
+//! schedule ─▶ snapshot ─▶ encryption ─▶ store ─▶ catalog ─▶ retention
 //! ```
+//!
+//! When a backup is due, one replica marks itself in a replicated `record` and takes the backup.
+//! The `catalog` lists the stored backups with their checksums, and retention deletes the oldest.
 //!
 //! A backup is an ordinary snapshot file, optionally encrypted in the age format. It is streamed
 //! and never held in memory. The module `volumes` backs up local volumes to the same destination.

@@ -1,4 +1,5 @@
-//! Validates the settings of backups, which come from the store or from a replica's config file.
+//! Validates the settings of backups, which come from the cluster settings or from a replica's
+//! config file.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -77,7 +78,7 @@ impl Policy {
         Ok(policy)
     }
 
-    /// Like `new`, for the settings in the store.
+    /// Like `new`, but for a config that comes from the cluster settings.
     pub fn cluster_wide(config: &BackupConfig) -> Result<Self> {
         Ok(Self { is_cluster_wide: true, ..Self::new(config)? })
     }
@@ -90,8 +91,9 @@ impl Policy {
         self.is_cluster_wide && record.last.as_ref().is_some_and(is_elsewhere)
     }
 
-    /// Whether the destination is a directory in which this replica sees neither the cluster's last
-    /// backup nor a later one. That suggests that the directory is on each replica's local disk.
+    /// Whether the destination is a directory, and this replica finds neither the cluster's last
+    /// backup nor a later backup in it. If so, the directory is probably not shared, but on each
+    /// replica's local disk.
     pub async fn misses_last_backup(&self, consensus: &SharedReplica) -> bool {
         if self.store.is_bucket {
             return false;

@@ -1,9 +1,9 @@
-//! The replicated record of backups: which replica is taking one, the last one, and the last
-//! failure.
+//! The replicated record of backups: which replica is taking a backup now, the last successful
+//! backup, and the last failure.
 //!
-//! Backups stop while their record cannot be decoded. Without it, the cluster could not tell its own
-//! snapshots from others, or an emptied destination from a new one. Only `kontiki backup reset`
-//! replaces such a record.
+//! Backups stop while their record cannot be decoded. Without the record, the cluster could not
+//! tell its own snapshots from those of other clusters. Nor could it tell a destination that has
+//! lost its files from a new destination. Only `kontiki backup reset` replaces such a record.
 
 use std::sync::Arc;
 
@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalog::Catalog;
 
-/// The name of the record for snapshots. Each claim with a local volume has a separate record of
-/// the same type.
+/// The name of the record for the snapshots of the cluster. Each PersistentVolumeClaim with a local
+/// volume has a separate record of the same type.
 pub(crate) const NAME: &str = "backup";
 const MAX_ANCESTORS: usize = 16;
 
@@ -35,7 +35,8 @@ pub(crate) struct Record {
     pub(crate) cluster_id: String,
     /// The clusters that this one was restored from, the latest first.
     pub(crate) ancestors: Vec<String>,
-    /// Part of the names of this cluster's backups; empty before the first attempt.
+    /// A random ID in the file names of this cluster's backups. It is empty before the first
+    /// attempt.
     pub(crate) series: String,
     /// The number of the last attempt.
     pub(crate) number: u64,
@@ -50,7 +51,7 @@ pub(crate) struct Record {
     pub(crate) is_due_now: bool,
     /// In a claim's record, the ids of the backups that the last check found to be damaged.
     pub(crate) damaged: Vec<String>,
-    /// Empty, except in the catalog's own record.
+    /// The list of stored snapshots. Only the record named `backup-catalog` uses this field.
     pub(crate) catalog: Catalog,
 }
 
@@ -81,7 +82,8 @@ impl Record {
         Self::read_named(consensus, NAME)
     }
 
-    /// A record in this replica's state, which may lag. It is empty if none is stored.
+    /// Reads a record from this replica's local state, which may be out of date. Returns an empty
+    /// record if none is stored.
     pub(crate) fn read_named(consensus: &SharedReplica, name: &str) -> Result<Self> {
         let snapshot = consensus.store().snapshot();
         let stored = Self::stored(name);
@@ -90,7 +92,8 @@ impl Record {
         Ok(Self { name: name.to_owned(), revision, ..Self::own(record, consensus) })
     }
 
-    /// A record for status reports. If it cannot be decoded, that is shown as the last failure.
+    /// Reads a record for a status report. If the record cannot be decoded, the error is shown as
+    /// the last failure.
     pub(crate) fn read_status(consensus: &SharedReplica, name: &str) -> Self {
         Self::read_named(consensus, name).unwrap_or_else(|error| {
             let own = consensus.members().into_iter().find(|it| it.id == consensus.id());
@@ -169,8 +172,8 @@ impl Record {
 fn with_remedy(error: Undecodable) -> anyhow::Error {
     let cause = anyhow::Error::from(error);
     anyhow::anyhow!(
-        "{cause:#}. Run the later release again, or start a new record with `kontiki backup \
-         reset`."
+        "{cause:#}. If a newer release wrote the record, run that release again. Otherwise, start \
+         a new record with `kontiki backup reset`."
     )
 }
 

@@ -1,6 +1,7 @@
 //! Takes the scheduled backups. Every replica with a policy runs this loop. When a backup is due,
-//! the replicas race to claim it with a conditional write of the backup record. The cluster
-//! therefore takes one backup per period, whichever replica is the leader.
+//! each replica tries to claim it by writing its own ID into the replicated backup record. The
+//! write is conditional, so only one replica succeeds. The cluster therefore takes one backup per
+//! interval, whichever replica is the leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,14 +28,16 @@ use crate::timer::Timer;
 
 const POLL_PERIOD: Duration = Duration::from_millis(500);
 
-/// Takes backups until aborted. `keys` returns the current key files, which snapshots contain.
+/// Takes backups until aborted. `keys` returns the current key files, to be included in each
+/// snapshot.
 pub async fn run(
     settings: Arc<dyn Settings>,
     consensus: SharedReplica,
     keys: impl Fn() -> BTreeMap<String, String>,
 ) {
-    // Catch up with the cluster first. Otherwise the timer would mistake a log entry that is
-    // replayed after a restart for a new backup, and the settings might be outdated.
+    // Catch up with the cluster first. A restarted replica replays its log, and the timer would
+    // mistake the replayed entry of an old backup for a new backup. The settings might also be
+    // outdated.
     while consensus.read_barrier().await.is_err() {
         read_and_export(&consensus);
         sleep(WRITE_RETRY_DELAY).await;
@@ -75,8 +78,9 @@ struct Schedule {
 }
 
 impl Schedule {
-    /// Reads the record. Marks a backup as due if the destination has changed, or if the settings
-    /// have changed since the last failure and may have fixed it.
+    /// Reads the record. Marks a backup as due if the destination has changed. Also does so if the
+    /// last attempt failed and the settings have changed since, because the new settings may fix
+    /// the failure.
     fn read_record(&self, consensus: &SharedReplica) -> Record {
         let mut record = read_and_export(consensus);
         record.is_due_now |= match record.failure {
@@ -134,7 +138,8 @@ impl Schedule {
         }
     }
 
-    /// Returns the name of the backup to take, or `None` if another replica was faster.
+    /// Tries to make this replica the one that takes the due backup. Returns the name of the
+    /// backup, or `None` if another replica was faster.
     async fn claim(
         &self,
         mut record: Record,
@@ -265,7 +270,8 @@ fn read_and_export(consensus: &SharedReplica) -> Record {
     record
 }
 
-/// Reads and encrypts a snapshot on a thread of its own, because both block.
+/// Reads and encrypts a snapshot on a thread of its own, because reading and encrypting are
+/// blocking operations.
 fn encode(snapshot: CallStream, recipients: Recipients) -> Content {
     written_by(move |writer| {
         let chunks = futures::executor::block_on_stream(snapshot).map(|chunk| Ok(chunk?));

@@ -1,4 +1,4 @@
-//! What backups need to know about the settings of their replica.
+//! The interface through which the backup code reads the settings of the replica that it runs in.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,10 +22,11 @@ pub trait Settings: Send + Sync {
     /// Why the backup settings in the store are not in effect.
     fn backup_problem(&self) -> Option<String>;
 
-    /// The command that continues the backups in a restored or recovered cluster.
+    /// The command line with which an operator resumes backups in a restored or recovered cluster.
     fn resume_command(&self) -> String;
 
-    /// The interval of volume backups that another replica has in its config file, if any.
+    /// The interval of volume backups that another replica has set in its config file, if there is
+    /// such a replica.
     fn recorded_volume_interval(&self, snapshot: &Snapshot) -> Result<Option<Duration>>;
 }
 
@@ -34,7 +35,7 @@ impl dyn Settings {
         self.backup_policies().borrow().clone()
     }
 
-    /// Waits until the policy is no longer `known`.
+    /// Waits until the policy differs from `known`.
     pub(crate) async fn backup_policy_changed(&self, known: Option<&Arc<Policy>>) {
         let mut policies = self.backup_policies();
         let is_other = |policy: &Option<Arc<Policy>>| match (policy, known) {

@@ -1,4 +1,5 @@
-//! The snapshots at the destination of backups, which may hold other files too.
+//! Writes, lists and deletes the cluster's snapshots at the backup destination, which is a
+//! directory or an S3 bucket. Other files at the destination are ignored.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -41,7 +42,7 @@ impl Store {
         BackupName::parse(location.strip_prefix(&self.root())?)
     }
 
-    /// The path or URL of a backup, as `snapshot restore` takes it.
+    /// The path or URL of a backup, in the form that `kontiki snapshot restore` accepts.
     pub(crate) fn location(&self, name: &BackupName) -> String {
         self.files.location(&name.to_string())
     }
@@ -61,7 +62,7 @@ impl Store {
         Ok(Checksum { size_bytes, sha256: hex::encode(hasher.lock().clone().finish()) })
     }
 
-    /// Reads a backup, and returns the checksum of what the destination has.
+    /// Reads a backup from the destination, and computes its checksum.
     pub(crate) async fn checksum(&self, name: &BackupName) -> Result<Checksum> {
         let mut content = self.files.get(&name.to_string()).await?;
         let mut hasher = digest::Context::new(&SHA256);

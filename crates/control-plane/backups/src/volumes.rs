@@ -1,15 +1,16 @@
-//! The replica's part in the backups of local volumes. The node's agent reads the volume, and the
-//! replica writes the data to the destination.
+//! The control-plane side of the backups of local volumes. The node's agent reads the volume, and
+//! the replica writes the data to the destination.
 //!
 //! ```text
 //! schedule ─┐
-//!           ├─▶ holds the claim's record ─▶ job ─tunnel─▶ agent
+//!           ├─▶ locks the claim's record ─▶ job ─tunnel─▶ agent
 //! endpoint ─┘                                └─▶ directory or S3
 //! ```
 //!
-//! Each claim has a replicated record, as scheduled snapshots do. The record ensures that only one
-//! replica backs up the claim at a time. It also lets every replica report whether the claim's
-//! backups succeed.
+//! A backup is started by the schedule, or by a request to the HTTP endpoint. Each
+//! PersistentVolumeClaim has a replicated record, which a replica locks so that no other replica
+//! backs up the claim at the same time. The record also lets every replica report whether the
+//! claim's backups succeed.
 
 mod claims;
 mod endpoint;

@@ -1,8 +1,8 @@
 //! Drops most `Normal` Events while the control plane is overloaded.
 //!
-//! Events are dropped before they enter the write path, which causes most of their cost. Each
-//! namespace may still write a few, so that one team's rollouts do not suppress the Events of
-//! another team.
+//! Most of the cost of an Event arises in the write path, so Events are dropped before they enter
+//! it. Each namespace may still write a few, so that one team's rollouts do not suppress the Events
+//! of another team.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -21,7 +21,8 @@ const MAX_NAMESPACES: usize = 16_384;
 /// that activated it may be gone.
 const LEASE: Duration = Duration::from_secs(30);
 
-/// One replica's throttle, which its dispatcher, controllers and scheduler share.
+/// Limits the Events of one control-plane replica. All components of the replica that write Events,
+/// such as the controllers and the scheduler, share one throttle.
 pub struct EventThrottle {
     clock: SharedClock,
     state: Mutex<State>,

@@ -1,8 +1,8 @@
 //! Implements the parts of restic's repository format that `rustic_core` keeps private: encryption,
 //! index files and pack headers. A repair needs them to read and write single files.
 //!
-//! In restic's terms, a blob is a chunk of a file or a directory listing (a tree). A pack is a file
-//! with many blobs, and an index file says which pack holds which blob.
+//! In restic's terms, a blob is either a chunk of a file, or a tree (the listing of a directory). A
+//! pack is a file with many blobs, and an index file says which pack holds which blob.
 
 use std::io::Read as _;
 
@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 const NONCE_BYTES: usize = 16;
 /// Encryption adds a nonce and an authentication tag.
 const ENCRYPTION_OVERHEAD: u32 = 32;
-/// The first byte of a JSON file that is compressed.
+/// The first byte of a file that contains compressed JSON.
 const COMPRESSED_FILE: u8 = 2;
 /// The size limit of an index or snapshot file after decompression.
 const MAX_JSON_BYTES: u64 = 256 << 20;

@@ -1,10 +1,14 @@
-//! Tracks which blobs a repository has. It reads the index files, and corrects them by comparing
-//! them with the packs that exist. Each pack is in one of three states:
+//! Tracks which blobs a restic repository has. A blob is a chunk of a file, or a tree (the listing
+//! of a directory). Blobs are stored in files called packs, and index files say which pack holds
+//! which blob.
+//!
+//! This module reads the index files, and corrects their entries against the packs that exist. Each
+//! pack is in one of three states:
 //!
 //! ```text
 //! Live ── damaged, or mostly unused ──▶ Retired ── a day later, if nothing needs it ──▶ Missing
 //! ```
-//! Only live packs count for deduplication, for a check, and for restic. A retired pack can still
+//! Deduplication, verification and restic itself use only the live packs. A retired pack can still
 //! be read, but never becomes live again. Instead, `repair` copies the needed blobs into a new
 //! pack. This lets jobs of several clusters use a repository at the same time without a lock.
 
@@ -42,7 +46,7 @@ pub(crate) struct Index<'a> {
     pub(crate) packs: Vec<Pack>,
     /// Each copy of a blob, as its id, its pack, and its position in that pack.
     blobs: BTreeSet<(Id, u32, u32)>,
-    /// The states that each index file records for its packs.
+    /// For each index file, the packs that it lists and the state that it records for each pack.
     files: BTreeMap<Id, Vec<(usize, State)>>,
     /// The index files that [`save`](Self::save) removes.
     obsolete: Vec<Id>,
@@ -131,7 +135,8 @@ impl<'a> Index<'a> {
             (Ok(blobs), Content::Intact(_)) => (blobs, State::Live),
             (Ok(blobs), Content::Corrupt(_)) => (blobs, retired),
             (Err(error), Content::Intact(_)) => {
-                // The pack may hold any blob. It stays out of the index, so no prune deletes it.
+                // The pack's contents are unknown, so a backup may need them. Leave the pack out of
+                // the index, so that pruning never deletes it.
                 self.storage.report_undecodable(File { kind: FileType::Pack, id }, &error);
                 return Ok(());
             }
@@ -165,8 +170,8 @@ impl<'a> Index<'a> {
         self.packs[pack].state == State::Live
     }
 
-    /// Returns each copy of a blob with its pack, those in live packs first. A tree and a chunk
-    /// with the same id have the same bytes, so either can stand in for the other.
+    /// Returns all copies of a blob, each with its pack. Copies in live packs come first. A tree
+    /// and a chunk with the same id have the same bytes, so either can stand in for the other.
     pub(crate) fn copies(&self, id: Id) -> Vec<(usize, Blob)> {
         let mut copies: Vec<_> = (self.blobs.range((id, 0, 0)..=(id, u32::MAX, u32::MAX)))
             .map(|&(_, pack, idx)| (pack as usize, self.packs[pack as usize].blobs[idx as usize]))
@@ -175,7 +180,7 @@ impl<'a> Index<'a> {
         copies
     }
 
-    /// The first live pack that holds a blob as this type.
+    /// The first live pack that holds a blob with this type and id.
     pub(crate) fn find_live(&self, kind: BlobType, id: Id) -> Option<(usize, Blob)> {
         self.copies(id).into_iter().find(|(pack, blob)| blob.kind == kind && self.is_live(*pack))
     }
@@ -209,8 +214,8 @@ impl<'a> Index<'a> {
         tree.transpose().with_context(|| format!("the directory {id} has an unknown format"))
     }
 
-    /// Makes the next [`save`](Self::save) merge the small index files. Each backup adds such a
-    /// file.
+    /// Makes the next [`save`](Self::save) merge the small index files. They accumulate, because
+    /// each backup adds a small index file.
     pub(crate) fn compact(&mut self) {
         let small = self.files.extract_if(.., |_, recorded| {
             let sizes = recorded.iter().map(|(pack, _)| self.packs[*pack].blobs.len());

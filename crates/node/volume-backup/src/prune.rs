@@ -1,4 +1,8 @@
-//! Frees the space of blobs that no backup needs.
+//! Frees the space of data that no backup needs.
+//!
+//! A restic repository stores blobs (file chunks and directory trees) in files called packs.
+//! Pruning marks mostly unused packs as retired, copies the blobs that are still needed into new
+//! packs, and deletes the retired packs a day later.
 //!
 //! `rustic_core`'s own prune is not used for two reasons. It fails as long as any backup is
 //! damaged. And if a tree and a chunk have the same id, it keeps only one of them.
@@ -19,20 +23,21 @@ use crate::settings::PACK_BYTES;
 const DELETION_DELAY: SignedDuration = SignedDuration::from_hours(24);
 /// Packs are rewritten until their unused bytes are at most this percentage of the used bytes.
 const MAX_UNUSED_PERCENT: u64 = 5;
-/// One prune copies at most this share of the used bytes, or `MIN_REPACK_BYTES` if that is more.
+/// One prune copies at most this percentage of the used bytes, or `MIN_REPACK_BYTES` if that is
+/// more.
 const MAX_REPACK_PERCENT: u64 = 10;
 const MIN_REPACK_BYTES: u64 = 8 * PACK_BYTES as u64;
 /// Each backup adds small packs. They are merged once there are more than this.
 const MAX_SMALL_PACKS: usize = 32;
 const SMALL_PACK_BYTES: u64 = PACK_BYTES as u64 / 4;
 
-/// Prunes a repository whose readable backups have the trees `roots`.
+/// Prunes a repository. `roots` are the root directories of the readable backups.
 pub(crate) fn prune(mut index: Index, roots: &[Id], has_unreadable_backups: bool) -> Result<()> {
     let storage = index.storage;
     let needed = needed_blobs(&mut index, roots)?;
     let lacks_trees = salvage(&mut index, &needed)?.iter().any(|it| it.0 == BlobType::Tree);
-    // Delete nothing while a snapshot or a tree is unreadable. It may become readable again, and
-    // refer to blobs that look unused now.
+    // Delete nothing while a snapshot or a tree is unreadable. The file may become readable again,
+    // and may refer to blobs that look unused now.
     if storage.has_unreadable_files() && (lacks_trees || has_unreadable_backups) {
         return index.save();
     }

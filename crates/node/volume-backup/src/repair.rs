@@ -1,5 +1,6 @@
-//! Finds the blobs that backups need, and makes sure that each of them has a copy in a live pack.
-//! `index` describes the states of packs.
+//! Repairs a restic repository, which stores blobs (file chunks and directory trees) in files
+//! called packs. A pack is live until it is retired for being damaged or mostly unused. This module
+//! finds the blobs that backups need, and makes sure that each of them has a copy in a live pack.
 
 use std::collections::{HashMap, HashSet};
 
@@ -98,8 +99,8 @@ fn subtrees(tree: &Tree) -> impl Iterator<Item = Id> {
 /// Copies each needed blob that is in no live pack into a new pack. The source is a retired pack,
 /// or a blob of the other type with the same id. Returns the blobs that have no intact copy.
 pub(crate) fn salvage(index: &mut Index, needed: &BlobSet) -> Result<BlobSet> {
-    // Reading a pack can retire it, and its blobs then need another round. The loop ends because
-    // each blob is tried at most once.
+    // If a pack turns out to be damaged when it is read, it is retired. Its other blobs must then
+    // be copied too, in the next iteration. The loop ends because each blob is tried at most once.
     let mut tried = BlobSet::new();
     loop {
         let mut absent: Vec<_> = (needed.iter().copied())

@@ -1,4 +1,4 @@
-//! Reads and writes a repository's config file and key file.
+//! Reads and writes a restic repository's config file and key file.
 //!
 //! A restore needs neither file, because the master key is derived from the password. So a backup
 //! simply replaces them if they are damaged or unreadable.
@@ -21,7 +21,8 @@ const MAX_CHUNK_BYTES: usize = 1 << 20;
 /// A volume that would have more chunks than this gets larger chunks. A backup takes a few hundred
 /// bytes of memory for each chunk.
 const TARGET_CHUNKS: u64 = 1 << 20;
-/// The target size of a pack. Both the node and the replica hold a whole pack in memory.
+/// The target size of a pack, which is a file with many chunks. Both the node and the replica hold
+/// a whole pack in memory.
 pub(crate) const PACK_BYTES: u32 = 8 << 20;
 /// restic requires an irreducible polynomial, although chunks of a fixed size do not use it.
 const CHUNKER_POLYNOMIAL: u64 = 0x3d_a335_8b4d_c173;
@@ -35,8 +36,9 @@ pub(crate) fn read_config(storage: &Storage) -> Result<Option<ConfigFile>> {
     {
         return storage.cipher.decode_file(&content).map(Some);
     }
-    // A config that does not decrypt is either damaged or has another key. A snapshot tells which,
-    // because its name is a checksum that shows whether it is intact.
+    // A config that cannot be decrypted is either damaged or encrypted with another key. To find
+    // out which, try to decrypt a snapshot file that matches its checksum. If that fails too, the
+    // key is wrong.
     for id in storage.list(FileType::Snapshot)?.into_keys() {
         if let Content::Intact(content) = storage.read(FileType::Snapshot, id)? {
             ensure!(
@@ -70,8 +72,8 @@ pub(crate) fn create_or_repair(storage: &Storage, password: &Password) -> Result
     let mut has_key = false;
     for id in storage.list(FileType::Key)?.into_keys() {
         match storage.read(FileType::Key, id)? {
-            // Look for Kontiki's own key file. The keys that users add with restic have a host
-            // name, and another password.
+            // Look for Kontiki's own key file. It has no host name. A key file that a user has
+            // added with restic has a host name, and uses another password.
             Content::Intact(json) => {
                 let key = serde_json::from_slice::<KeyFile>(&json);
                 has_key |= key.is_ok_and(|key| key.hostname.is_none());

@@ -56,9 +56,9 @@ pub struct Backup {
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Details {
     pub(crate) number: u64,
-    /// A serial number that decides when to prune and which packs to read back. Unlike `number`, it
-    /// counts only the backups of one cluster, so no turn is skipped when clusters share a
-    /// repository.
+    /// A serial number that decides when to prune, and which part of the repository to verify after
+    /// this backup. Unlike `number`, it counts only the backups of one cluster. It therefore has no
+    /// gaps when clusters share a repository, and no prune or verification is skipped.
     pub(crate) sequence: u64,
     pub(crate) cluster: String,
     pub(crate) handle: String,
@@ -120,7 +120,8 @@ pub(crate) fn save(
         details.claim.labels.clear();
     }
     file.description = Some(serde_json::to_string(&details)?);
-    // Clear the id, which the archiver has set to that of the file that it would have saved.
+    // rustic's archiver has already set an id. Clear it, because the id is the checksum of the
+    // file, and the file has changed since.
     file.id = Default::default();
     let id = storage.save(FileType::Snapshot, storage.cipher.encode_file(&file)?)?;
     Ok(describe(id, &file).backup)

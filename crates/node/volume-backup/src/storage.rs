@@ -17,8 +17,8 @@ use crate::backend::Failure;
 use crate::files::{File, Files};
 use crate::format::{Cipher, id_of};
 
-/// The limits of the cache of recently read files. Whole files are read and cached, because blobs
-/// are too small for a request each.
+/// The limits of the cache of recently read files. Whole files are read and cached, because the
+/// chunks in them are too small to download one by one.
 const CACHE_BYTES: usize = 64 << 20;
 const CACHE_FILES: usize = 1024;
 /// How many times a file is read or written before wrong content counts as a failure.
@@ -55,7 +55,7 @@ pub(crate) struct Storage {
     pub(crate) cipher: Cipher,
     /// Recently read files. The most recently used file comes last.
     cache: Mutex<VecDeque<(File, Content)>>,
-    /// What is wrong with each damaged file that the job has met, by path.
+    /// The damaged files that the job has found. Maps each path to a description of the problem.
     damage: Mutex<BTreeMap<String, String>>,
     has_unreadable_files: AtomicBool,
 }
@@ -176,9 +176,9 @@ impl Storage {
         self.call(|files| async move { files.remove(File { kind, id }).await })
     }
 
-    /// Removes a file that a repair has replaced. A failure is reported as damage and does not end
-    /// the job, because the destination may forbid deletions, and the leftover file only misleads
-    /// restic.
+    /// Removes a file that a repair has replaced. If the removal fails, that is reported as damage
+    /// and the job continues. The destination may forbid deletions, and the leftover file is only a
+    /// problem for the `restic` program.
     pub(crate) fn discard(&self, kind: FileType, id: Id) {
         if let Err(error) = self.remove(kind, id) {
             let problem = format!("must be deleted before restic can be used: {error:#}");
@@ -198,7 +198,7 @@ impl Storage {
         self.has_unreadable_files.store(true, Ordering::Relaxed);
     }
 
-    /// A sentence about each damaged file that the job has met.
+    /// A sentence about each damaged file that the job has found.
     pub(crate) fn damage(&self) -> Vec<String> {
         self.damage.lock().iter().map(|(path, problem)| format!("{path} {problem}")).collect()
     }

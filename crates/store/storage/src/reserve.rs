@@ -15,8 +15,9 @@ use crate::{Error, files};
 const FOR_RUNNING: &str = "reserve-running";
 const FOR_STARTING: &str = "reserve-starting";
 const HALF_BYTES: i64 = 32 << 20;
-/// Reserved space is freed when the disk has less free space than this. A new write-ahead log and
-/// the table that replaces the old log take about 9 MiB.
+/// Reserved space is freed when the disk has less free space than this. The limit leaves room to
+/// replace the write-ahead log: the new log, and the table file that receives the old log's
+/// entries, take about 9 MiB.
 const RELEASE_BELOW_BYTES: u64 = 16 << 20;
 /// Space is only reserved while the disk has more free space than this, so that reserving it never
 /// keeps a replica from accepting writes.
@@ -27,7 +28,8 @@ pub fn adjust(dir: &Path) -> Result<(), Error> {
     adjust_to(dir, files::free_bytes(dir)?)
 }
 
-/// Frees as much of the reserve as a start needs. Call it before writing any file.
+/// Frees as much of the reserve as the replica needs in order to start. Call it before writing any
+/// file.
 pub fn release_for_start(dir: &Path) -> Result<(), Error> {
     for path in [FOR_RUNNING, FOR_STARTING].map(|name| dir.join(name)) {
         if path.exists() && files::free_bytes(dir)? < RELEASE_BELOW_BYTES {
@@ -48,9 +50,9 @@ fn adjust_to(dir: &Path, free_bytes: u64) -> Result<(), Error> {
     Ok(())
 }
 
-/// Allocates the blocks of a reserve file, unless it has them. The file's length stays zero, so
-/// that programs that copy the data directory have nothing to read. In such a copy the file has no
-/// blocks, until this function allocates them.
+/// Allocates the blocks of a reserve file, unless they are already allocated. The file's length
+/// stays zero, so that programs that copy the data directory have nothing to read. In a copied data
+/// directory, the file has no blocks until this function allocates them.
 fn allocate(path: &Path) -> Result<(), Error> {
     if allocated_bytes(path) >= HALF_BYTES.unsigned_abs() {
         return Ok(());

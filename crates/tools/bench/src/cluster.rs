@@ -255,7 +255,7 @@ impl<'a> Cluster<'a> {
             settle(expiry.max(history(workloads.n_pods)), workloads.n_pods).await;
             Ok(self.settled_memory().await)
         };
-        let name = "waiting for the history of the starts to expire";
+        let name = "waiting for the history of the pod starts to expire";
         let after = progress.phase(name, expiring).await?;
         let mut growth = memory::growth(before, &after);
         let leader = self.replicas.leader().await?.process_name();

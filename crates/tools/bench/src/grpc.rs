@@ -1,5 +1,6 @@
 //! The benchmarks `create-pods` and `get` over gRPC. `--connections` is the number of calls in
-//! flight. They share connections, as the calls of a gRPC client do.
+//! flight. Despite the flag's name, several calls share one connection, as is usual for gRPC
+//! clients.
 
 use anyhow::Result;
 use kontiki_client::grpc::{self, AuthorizedChannel};

@@ -41,7 +41,7 @@ pub const BENCH: InProcess = InProcess {
 /// namespace for good.
 fn in_network_namespace(n_services: usize) -> Result<(Duration, Vec<Duration>)> {
     let thread = std::thread::spawn(move || {
-        unshare(CloneFlags::CLONE_NEWNET).context("a network namespace needs root")?;
+        unshare(CloneFlags::CLONE_NEWNET).context("creating a network namespace needs root")?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(measure(n_services))
     });

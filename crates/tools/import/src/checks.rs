@@ -271,8 +271,8 @@ impl Forecast<'_> {
                 Topic::Volume,
                 key,
                 "Both clusters use the same storage. The copy gets the reclaim policy Retain.",
-                "Stop its workload in the old cluster before you import, unless both may write to \
-                 it.",
+                "Before you import, stop the workload that uses the volume in the old cluster, \
+                 unless both clusters may write to the volume at once.",
             );
         }
         Ok(())
@@ -494,7 +494,8 @@ fn check_service(service: &Object, findings: &mut Findings) {
             Topic::Service,
             key,
             &problem,
-            "A requested address must be in this cluster's address-pool. Remove other settings.",
+            "If the setting requests an address, make sure that the address is in this cluster's \
+             address-pool. Otherwise, remove the setting.",
         );
     }
 }
@@ -504,7 +505,7 @@ fn report_unchecked(key: &Key, error: &anyhow::Error, findings: &mut Findings) {
     // Show only the outermost error, because its cause may quote a value, such as a password in a
     // variable.
     let problem = format!("The object could not be checked: {error}.");
-    findings.add(Topic::Api, key, &problem, "Check after the import that it works.");
+    findings.add(Topic::Api, key, &problem, "After the import, check that the object works.");
 }
 
 fn check_unread(inventory: &Inventory, findings: &mut Findings) {
@@ -514,8 +515,8 @@ fn check_unread(inventory: &Inventory, findings: &mut Findings) {
             Topic::Access,
             resource,
             &problem,
-            "Import again when you may list this resource and its API is available, or apply its \
-             objects yourself.",
+            "Make sure that you may list this resource and that its API is available, then import \
+             again. Or apply its objects yourself.",
         );
     }
     for version in &inventory.aggregated {
@@ -542,7 +543,7 @@ fn check_skipped(
     let (topic, problem, remedy) = match reason {
         Skip::Component if is_add_on && object.helm_release().is_some() => (
             Topic::AddOn,
-            "The Helm release is in one of the old cluster's own namespaces, and is not imported.",
+            "The Helm release is in a system namespace of the old cluster, and is not imported.",
             "If you need it, import again with that namespace as --namespace.",
         ),
         Skip::Component if is_add_on => (
@@ -558,7 +559,8 @@ fn check_skipped(
         Skip::Snapshot => (
             Topic::Volume,
             "Snapshots stay in the old cluster's storage system.",
-            "Restore a snapshot that you need to a claim there, and import that claim.",
+            "If you need a snapshot, restore it to a claim in the old cluster, and import that \
+             claim.",
         ),
         _ => return,
     };

@@ -117,7 +117,8 @@ pub fn plan<'a>(
             {
                 warn(
                     "The claim's files are not copied.",
-                    "Add --copy-data now: files are only copied into an unused, empty claim.",
+                    "To copy the files, add --copy-data now. Files can only be copied while the \
+                     new claim is unused and empty.",
                 );
             }
         } else if item.existing.is_some_and(|it| it.annotation(SOURCE_UID) != Some(claim.uid())) {
@@ -156,7 +157,8 @@ pub fn plan<'a>(
                         "Only the subPaths that running pods mount are copied: {}.",
                         paths.join(", ")
                     ),
-                    "Add --source-helper-pods now to copy all files: a claim is filled only once.",
+                    "Add --source-helper-pods now to copy all files. A later import cannot add \
+                     the missing files.",
                 );
             }
             if restricted.contains(key.namespace.as_str()) {

@@ -39,7 +39,8 @@ const STOCK_COREFILE_WORDS: [&str; 20] = [
     "ttl",
     "{",
 ];
-/// The prefixes of the field managers that the components of a cluster use.
+/// A field manager whose name starts with one of these prefixes is a component of the cluster, and
+/// not a user.
 const CLUSTER_MANAGERS: [&str; 8] =
     ["deploy@", "helm-controller", "k3s", "kontiki-", "kube-", "kubeadm", "kubelet", "system:"];
 
@@ -51,9 +52,10 @@ pub fn check(inventory: &Inventory, selection: &Selection<'_>, findings: &mut Fi
         findings.add(
             Topic::Dns,
             "Namespace kube-system",
-            "You have no right to read the old cluster's DNS settings, which are not imported.",
-            "Ask the administrator of the old cluster for custom hosts and servers. Put them into \
-             the settings dns-hosts and dns-stub-domains.",
+            "You do not have permission to read the old cluster's DNS settings. They are not \
+             imported.",
+            "Ask the administrator of the old cluster whether its DNS has custom hosts or \
+             servers. Put those into the settings dns-hosts and dns-stub-domains.",
         );
     }
     let skipped = selection.skipped.iter().filter(|(_, reason)| *reason == Skip::Component);
@@ -68,14 +70,14 @@ pub fn check(inventory: &Inventory, selection: &Selection<'_>, findings: &mut Fi
             findings.add(
                 Topic::AddOn,
                 &object.key,
-                "The object was added to one of the old cluster's own namespaces, and is not \
+                "The object was added to a system namespace of the old cluster, and is not \
                  imported.",
                 "If you need it, apply its manifest here, or copy it with `kubectl get -o yaml`.",
             );
         }
     }
-    // With --namespace, the keys have not been read. Report the SealedSecrets that need them
-    // instead.
+    // If the import is limited with --namespace, the Secrets with the keys have not been read, and
+    // cannot be reported. Report the SealedSecrets that need the keys instead.
     if !selection.objects.iter().any(|it| is_sealing_key(it)) {
         let key = inventory.objects.iter().find(|it| is_sealing_key(it));
         let namespace = key.map_or("kube-system", |it| &it.key.namespace);
@@ -90,9 +92,9 @@ fn report_dns(config: &Object, findings: &mut Findings) {
         Topic::Dns,
         &config.key,
         "The old cluster's DNS has custom hosts, servers or rules, which are not imported.",
-        "With `kontiki config set`, put host entries into the setting dns-hosts, and the servers \
-         of domains into dns-stub-domains. For other rules, run CoreDNS. See `kontiki help \
-         operate/replace-component`.",
+        "With `kontiki config set`, put host entries into the setting dns-hosts, and the name \
+         servers for specific domains into dns-stub-domains. For other rules, run CoreDNS. See \
+         `kontiki help operate/replace-component`.",
     );
 }
 
@@ -144,7 +146,7 @@ fn is_stock_line(line: &str) -> bool {
 }
 
 /// Whether a user, or a user's tool, wrote this object in a system namespace. Workloads and Helm
-/// releases do not count, because they have their own findings.
+/// releases do not count, because other checks report them.
 fn is_of_user(object: &Object) -> bool {
     let key = &object.key;
     let managers: BTreeSet<&str> = items(&object.json["metadata"]["managedFields"])

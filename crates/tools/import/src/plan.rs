@@ -170,7 +170,8 @@ fn importable<'a>(
                     "{kind} is not imported, because the discovery of {failed} failed here: \
                      {error:#}."
                 );
-                let remedy = "Import again once `kubectl get apiservices` shows it as available.";
+                let remedy =
+                    "Import again once `kubectl get apiservices` shows that API as available.";
                 findings.add(Topic::Api, &object.key, &problem, remedy);
                 is_incomplete = true;
                 continue;

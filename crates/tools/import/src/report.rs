@@ -164,7 +164,7 @@ pub fn print_outcome(outcome: &Outcome) {
         println_styled!(Style::Bad.of(single_line(&format!("! {key} failed: {error}"))));
     }
     if outcome.postponed > 0 {
-        println!("Objects that wait for the failed ones: {}", outcome.postponed);
+        println!("Objects postponed because of these failures: {}", outcome.postponed);
     }
 }
 
@@ -178,7 +178,7 @@ fn entry(key: &Key, field: &str, value: impl Into<Value>) -> Value {
 /// The reason's name in JSON, and its text after a count.
 fn describe(reason: Skip) -> (&'static str, &'static str) {
     match reason {
-        Skip::Component => ("component", "of the old cluster's own"),
+        Skip::Component => ("component", "belonging to the old cluster itself"),
         Skip::Regenerated => ("regenerated", "that controllers create again"),
         Skip::Ended => ("ended", "ended or being deleted"),
         Skip::Snapshot => ("snapshot", "of the old storage system"),

@@ -1,8 +1,8 @@
 //! Gives the new volume of a claim the reclaim policy `Retain` if the old volume had that policy.
 //!
 //! A provisioner takes the policy from the StorageClass, and a claim cannot ask for another policy.
-//! So the import changes the volume after the claim is bound. With most classes, that only happens
-//! once a pod mounts the claim.
+//! So the import changes the volume after the claim is bound. With most classes, a claim is only
+//! bound once a pod mounts the claim.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,14 +29,15 @@ const BIND_TIMEOUT: Duration = Duration::from_secs(60);
 /// The minimum time to poll a claim. It allows one request even if the deadline is close.
 const MIN_POLL_TIME: Duration = Duration::from_secs(5);
 
-/// A claim whose volume in the target does not have the policy `Retain` yet.
+/// A claim whose volume in the target cluster (the cluster that is imported into) does not have the
+/// policy `Retain` yet.
 pub struct Retention<'a> {
     pub claim: &'a Object,
-    /// Whether this import can set the policy: it creates the claim, or the claim is already bound
-    /// in the target.
+    /// Whether this import can set the policy. It can if it creates the claim, or if the claim is
+    /// already bound in the target.
     pub is_due: bool,
-    /// Whether a pod mounts the claim in the old cluster. A pod is then likely to bind it in the
-    /// target too.
+    /// Whether a pod mounts the claim in the old cluster. If so, a pod will probably mount the
+    /// claim in the target too, which gets the claim bound.
     is_mounted: bool,
 }
 
@@ -71,7 +72,8 @@ pub fn plan<'a>(
                 Topic::Volume,
                 &class,
                 "The class has the reclaim policy Retain in the old cluster, but not in this \
-                 cluster. Deleting a future claim therefore deletes its volume.",
+                 cluster. If you create a claim of this class later and delete it, its volume is \
+                 deleted too.",
                 "Replace the class in this cluster with one that has `reclaimPolicy: Retain`.",
             );
         }
@@ -92,8 +94,8 @@ pub fn plan<'a>(
             key,
             "The claim's volume has the reclaim policy Retain, but its class in this cluster does \
              not. The import sets the policy on the new volume once the claim is bound.",
-            "If no pod mounts the claim during the import, import again once one has. Until then, \
-             deleting the claim deletes its data.",
+            "If no pod mounts the claim during the import, import again after a pod has mounted \
+             it. Until then, deleting the claim deletes its data.",
         );
     }
     retentions
@@ -128,7 +130,7 @@ fn volume_name(claim: &Value) -> Option<&str> {
 
 /// Sets the policy of the volumes, and adds a warning for each claim that has no volume yet.
 pub async fn run(api: &Api, retentions: &[Retention<'_>], outcome: &mut Outcome) {
-    // After a failure, the workloads that would bind the claims may be missing.
+    // After a failure, the workloads that would bind the claims may be missing, so do not wait.
     let timeout = if outcome.failures.is_empty() { BIND_TIMEOUT } else { Duration::ZERO };
     let deadline = Instant::now() + timeout;
     let mut results = stream::iter(retentions)

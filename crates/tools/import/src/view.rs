@@ -1,7 +1,7 @@
 //! Typed views of the kinds that an import treats specially.
 //!
-//! A view is only read. Copies are always made from an object's JSON, which also has the fields
-//! that this version does not know.
+//! A view is only used for reading. The objects that an import creates are always built from the
+//! original's JSON, which also has the fields that this version does not know.
 
 use anyhow::{Context as _, Result};
 use k8s_openapi::api::admissionregistration::v1::ValidatingWebhook;
@@ -39,7 +39,8 @@ pub enum View {
     ApiService(Box<APIServiceSpec>),
     Role(Role),
     RoleBinding(Box<RoleBinding>),
-    /// The webhooks of a configuration. Mutating ones have all the fields of validating ones.
+    /// The webhooks of a configuration. Mutating webhooks are decoded into this type too, because
+    /// they have all of its fields.
     Webhooks(Vec<ValidatingWebhook>),
     /// The binding of a validating or mutating admission policy.
     PolicyBinding(PolicyBinding),
@@ -112,7 +113,7 @@ pub fn pod_spec<'a>(kind: GroupKind<'_>, json: &'a Value) -> Option<&'a Value> {
     }
 }
 
-/// Decodes a spec or a status. An absent one is empty.
+/// Decodes a spec or a status. Returns the default value if the part is absent.
 pub fn decode_part<T: Decode + Default>(part: &Value) -> Result<T> {
     if part.is_null() { Ok(T::default()) } else { T::decode(part) }
 }

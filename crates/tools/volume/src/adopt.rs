@@ -65,7 +65,8 @@ pub async fn run(args: Args) -> Result<()> {
         claim.replace_volume(&client, &owner, handle).await?;
         Consumers::of(&client, &claim.name).await?.delete(&client).await?;
         println!(
-            "The claim {wanted} has the files of {handle} on node {node}. Its other copies are kept."
+            "The claim {wanted} now uses the directory {handle} on node {node}. The claim's other \
+             copies are kept."
         );
         return Ok(());
     }
@@ -78,7 +79,8 @@ pub async fn run(args: Args) -> Result<()> {
         .attach(&client, &Description { storage, ..Description::default() }, &owner, handle)
         .await?;
     println!(
-        "The claim {wanted} has the files of {handle} on node {node}. The reclaim policy of its volume is Retain."
+        "The claim {wanted} now uses the directory {handle} on node {node}. The reclaim policy of \
+         its volume is Retain."
     );
     Ok(())
 }

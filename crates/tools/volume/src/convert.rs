@@ -1,6 +1,9 @@
-//! `kontiki volume convert`: copies a claim's directory into a file system of the class `standby`,
-//! on the same node. The claim keeps its `storageClassName`, which is immutable, so its manifest
-//! still applies.
+//! `kontiki volume convert`: converts a local volume to the class `standby`, which keeps a second
+//! copy on another node. The command copies the claim's files from their plain directory into a
+//! btrfs file system on the same node.
+//!
+//! The claim keeps its `storageClassName`, because that field is immutable. So the claim's manifest
+//! can still be applied unchanged.
 
 use std::time::Duration;
 
@@ -20,7 +23,7 @@ use super::relocate::replace_while_stopped;
 use super::restore::print_old_directory;
 
 const POLL_PERIOD: Duration = Duration::from_millis(500);
-/// How much of the claim's size its files may take. Metadata and snapshots need the rest.
+/// The percentage of the claim's size that files may use. Metadata and snapshots need the rest.
 const MAX_USED_PERCENT: u64 = 80;
 
 pub async fn run(args: ClaimArgs) -> Result<()> {
@@ -50,8 +53,9 @@ pub async fn run(args: ClaimArgs) -> Result<()> {
     let size_bytes = claim.size_bytes(&Default::default())?;
     ensure!(
         used <= size_bytes / 100 * MAX_USED_PERCENT,
-        "the claim {name} of {} holds {}, which leaves too little room once its size is enforced. \
-         First raise its storage request to about twice the size of its files.",
+        "the claim {name} has a size of {} and holds {} of files. The class standby enforces the \
+         size, so too little room would be left. First raise the claim's storage request to about \
+         twice the size of its files.",
         size(size_bytes),
         size(used)
     );

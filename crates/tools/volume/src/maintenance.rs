@@ -27,7 +27,7 @@ pub struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Read all snapshots, images and volume backups back, and fail if one cannot be restored
+    /// Read all snapshots, images and volume backups, and fail if any cannot be restored
     Verify(VerifyArgs),
     /// Delete one backup of a claim, such as a damaged one
     Delete {
@@ -46,7 +46,7 @@ struct VerifyArgs {
     /// Verify only the backups of this claim
     #[arg(value_name = "NAMESPACE/NAME")]
     claim: Option<ClaimName>,
-    /// The node that reads the backups of volumes [default: each claim's]
+    /// The node that reads the backups of volumes [default: each claim's node]
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     #[command(flatten)]
@@ -108,8 +108,8 @@ async fn verify(client: &ApiClient, args: VerifyArgs) -> Result<()> {
     Ok(())
 }
 
-/// Prints a result, unless the output format is JSON or YAML. Returns the result as JSON for those
-/// formats.
+/// Prints a result as text, unless the output format is JSON or YAML. Returns the result as a JSON
+/// value, which the caller prints for those two formats.
 fn report<T: Serialize>(
     subject: &str,
     result: Result<T>,
@@ -131,8 +131,8 @@ fn print_snapshots(result: &SnapshotVerification) {
     }
     if !result.unchecked.is_empty() {
         println!(
-            "  not checked: {} without a recorded checksum or on another replica's disk. Verify \
-             such a snapshot with `kontiki snapshot status FILE`.",
+            "  not checked: {} that have no recorded checksum or are on another replica's disk. \
+             Verify such a snapshot with `kontiki snapshot status FILE`.",
             result.unchecked.len()
         );
     }
@@ -149,7 +149,7 @@ fn print_images(result: &ImageVerification) {
     }
     if !result.unchecked.is_empty() {
         println!(
-            "  not checked: {} not backed up yet or on another replica's disk",
+            "  not checked: {} that are not backed up yet or are on another replica's disk",
             result.unchecked.len()
         );
     }
@@ -166,7 +166,8 @@ fn print_claim(claim: &str, result: &Verification) {
         let ids: Vec<_> = damaged.items.iter().map(|id| abbreviate(id)).collect();
         println!("  damaged backups: {}", single_line(&ids.join(" ")));
         println!(
-            "  Run `kontiki volume backup {claim}` to upload the data that the volume still has."
+            "  Run `kontiki volume backup {claim}`. It uploads the lost data again if the volume \
+             still has that data."
         );
     } else if !findings.is_empty() {
         println!("  no backup has lost data");

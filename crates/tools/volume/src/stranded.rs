@@ -1,5 +1,8 @@
 //! Finds the claims whose volumes are on a dead node, and gives them new volumes on other nodes.
-//! `kontiki retire` uses this. No directory is deleted.
+//! `kontiki retire` uses this module. No directory is deleted.
+//!
+//! The new volume is restored from a backup, or starts empty, or is the claim's standby: a copy
+//! that another node has kept up to date.
 
 mod placement;
 
@@ -25,8 +28,8 @@ use super::inventory::Inventory;
 use super::restore::{newest, not_switched, write_directory};
 use super::{backups, call_driver};
 
-/// The annotation of a claim that names the node that it is leaving. While its volume is replaced,
-/// the claim has no volume. If the command is interrupted at that moment, the next run finds the
+/// The claim annotation that names the dead node. While its volume is being replaced, a claim
+/// briefly has no volume. If the command is interrupted at that moment, the next run finds the
 /// claim by this annotation.
 const LEAVING_NODE: &str = "storage.kontiki.io/leaving-node";
 
@@ -51,7 +54,7 @@ pub struct StrandedClaim {
 
 /// Finds the newest complete standby copy of a claim, and the time of its files in Unix
 /// milliseconds. `volume` is `None` if an earlier run was interrupted while it replaced the volume.
-/// Then there is no record, and any standby copy of the claim counts.
+/// The volume's list of copies is then gone, so every standby copy of the claim is considered.
 fn newest_standby(
     inventory: &Inventory,
     name: &ClaimName,
@@ -78,8 +81,8 @@ fn is_newer(backup: &Backup, standby_unix_ms: u64) -> bool {
     backup.unix_ms / 1000 > standby_unix_ms / 1000
 }
 
-/// Returns the node of the newest standby that may be complete, if that node cannot be asked. A
-/// former standby counts as the newest until its successor is complete.
+/// Returns an unreachable node that may hold the newest complete standby copy. That is the node of
+/// the current standby or, while the current standby is incomplete, of a former standby.
 fn unreachable_standby(record: &Record, inventory: &Inventory, dead: &str) -> Option<String> {
     let is_complete =
         |copy: &Location| inventory.find(copy).is_some_and(|it| it.age_seconds.is_some());
@@ -166,8 +169,8 @@ pub async fn find(
             current_copy: current_copy.filter(|it| it.node != dead),
         });
     }
-    // The claims with standbys have been placed above, because the other claims of their pods have
-    // to go to the same node.
+    // The claims with standbys were assigned their nodes above. They had to come first, because
+    // other claims that the same pods use must go to the same nodes.
     for claim in &mut stranded {
         let fixed = claim.standby.as_ref().map(|(copy, _)| &*copy.node).or(target);
         claim.target = fixed.map(str::to_owned).or_else(|| placement.choose(&claim.name));
@@ -208,7 +211,7 @@ impl StrandedClaim {
 
     /// Makes a standby copy the claim's volume.
     pub async fn promote(&self, client: &ApiClient, dead: &str, copy: &Location) -> Result<()> {
-        // An automatic promotion may have been faster.
+        // An automatic promotion may already have done this.
         if Claim::read(client, &self.name).await?.directory()? == Some((&copy.node, &copy.name)) {
             return Ok(());
         }

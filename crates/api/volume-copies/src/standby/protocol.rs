@@ -1,5 +1,12 @@
-//! The requests that the leader sends to the nodes that hold a volume's copies. They go through
-//! each node's tunnel. Messages are JSON, and later releases may add optional fields.
+//! The requests that the control plane's leader sends to the nodes that hold the copies of a
+//! standby volume. Pods use one copy, the owner. The other copy, the standby, receives btrfs
+//! snapshots of the owner. An order tells a node which of these roles its copy has.
+//!
+//! The owner can be fenced: it must then keep renewing a lease with the standby, and its pods lose
+//! their network if the lease expires. This lets the standby take over safely.
+//!
+//! The requests go through each node's tunnel. Messages are JSON, and later releases may add
+//! optional fields. `HANDLE` is the name of a copy on its node.
 //!
 //! | request | body | response |
 //! |---|---|---|
@@ -20,16 +27,16 @@ pub const STREAM_HEADER: &str = "kontiki-snapshot";
 /// The size limit of any message other than a btrfs stream.
 pub const MAX_MESSAGE_BYTES: usize = 64 << 10;
 
-/// The calls of the built-in driver that take a [`FileSystemRequest`]. They are separate from
-/// `CreateVolume` so that agents of earlier releases refuse them, instead of creating a plain
+/// The methods of the built-in volume driver that take a [`FileSystemRequest`]. They are separate
+/// from `CreateVolume` so that agents of earlier releases refuse them, instead of creating a plain
 /// directory.
 pub const CREATE_FILE_SYSTEM: &str = "CreateFileSystem";
 pub const GROW_FILE_SYSTEM: &str = "GrowFileSystem";
 /// This call has to be repeated until its response has `"done": true`.
 pub const CONVERT_DIRECTORY: &str = "ConvertDirectory";
 
-/// How long fenced pods keep their network after the owner has asked for a renewal. Both ends of a
-/// lease rely on this value, so a release cannot change it.
+/// How long fenced pods keep their network after the owner has asked for a renewal. The owner and
+/// the standby must agree on this value, so it cannot change between releases.
 pub const LEASE_DURATION: Duration = Duration::from_secs(45);
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -87,7 +94,8 @@ pub enum Role {
     Owner {
         /// Take a last snapshot, and allow no further writes.
         seal: bool,
-        /// The volume is about to move, so the deletion of its last pod should wait for that.
+        /// The volume is about to move, so the deletion of the last pod that uses the volume should
+        /// wait for the move.
         is_leaving: bool,
         /// A snapshot that the standby has received. Older snapshots can be deleted.
         acknowledged: Option<Snapshot>,
@@ -97,7 +105,8 @@ pub enum Role {
         fence: bool,
     },
     Standby {
-        /// Where to grant leases; `None` to grant none.
+        /// The address on which the standby answers requests for a lease. If this is `None`, the
+        /// standby grants no leases.
         lease_address: Option<SocketAddr>,
         /// If the lease has expired, do not grant it again at this revision.
         revoke: bool,

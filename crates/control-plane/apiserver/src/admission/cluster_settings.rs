@@ -102,7 +102,9 @@ async fn validate_config_map(
     effects: &mut Effects,
 ) -> Result<(), String> {
     if let Some(key) = new.and_then(|it| it["binaryData"].as_object()?.keys().next()) {
-        return Err(format!("{key}: the value is not text; save its file as UTF-8"));
+        return Err(format!(
+            "{key}: the value is not text. Save the file that it comes from as UTF-8."
+        ));
     }
     let old = data(request.old);
     let new = data(new);

@@ -1,10 +1,12 @@
-//! `NetworkShares`: every node holds the rules, routes and ports of all Services, Ingresses, routes
-//! and Gateways. This plugin keeps one namespace from using up that capacity.
+//! `NetworkShares`: every node has limited capacity for the rules, routes and ports of the
+//! cluster's Services, Ingresses, routes and Gateways. This admission plugin keeps one namespace
+//! from using up that capacity.
 //!
-//! A namespace may use seven eighths of the capacity that other namespaces leave. Only writes that
-//! increase the usage are checked, so stored objects stay served and can be changed. The weight of
-//! an object depends on that object alone, so that the totals can be updated incrementally as the
-//! store changes.
+//! A namespace may use seven eighths of the capacity that other namespaces do not use. Only writes
+//! that increase the usage are checked, so existing objects keep working and can still be updated.
+//!
+//! The usage of an object is computed from that object alone. This allows the totals to be updated
+//! incrementally as the store changes.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -23,7 +25,7 @@ use serde_json::Value;
 
 use super::{Operation, Phase, Plugin, Request};
 
-/// A capacity of every node that all namespaces share.
+/// A limit that applies on every node, and that all namespaces share.
 struct Budget {
     resources: &'static [&'static ResourceId],
     /// Computes how much of the capacity an object with this spec uses.

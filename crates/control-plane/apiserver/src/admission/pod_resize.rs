@@ -18,7 +18,8 @@ const RESIZES: &[OperationMatcher] =
     &[OperationMatcher::update(resources::PODS).with_subresource(Subresource::Resize)];
 
 /// `NodeDeclaredFeatureValidator`: refuses a resize if the pod's node does not declare the features
-/// that the resize needs. No other update that the API accepts needs a declared feature.
+/// that the resize needs. The plugin checks only resizes, because no other pod update can require a
+/// declared feature.
 pub(super) struct DeclaredFeatures;
 
 impl Plugin for DeclaredFeatures {
@@ -95,7 +96,7 @@ struct Resize {
 impl Resize {
     /// `None` if the spec stays the same, or the pod has no node.
     fn read(request: &Request<'_>, new: &Value) -> Result<Option<Self>, Status> {
-        // A stored pod that does not decode runs on no node.
+        // A stored pod that cannot be decoded is not running on any node, so it needs no check.
         let spec_of = |pod: &Value| decode::<PodSpec>(pod.get("spec")).ok();
         let Some((old_spec, new_spec)) = request.old.and_then(spec_of).zip(spec_of(new)) else {
             return Ok(None);

@@ -8,7 +8,7 @@ use super::{Attributes, MASTERS};
 use crate::request::{Context, User};
 use crate::server::ApiServer;
 
-/// Decides what one user may read. Its decisions get no entries in the audit log.
+/// Decides what one user may read. These decisions are not written to the audit log.
 pub struct Viewer<'a> {
     api: &'a ApiServer,
     user: &'a User,
@@ -31,8 +31,9 @@ impl Viewer<'_> {
         self.user.is_in(MASTERS)
     }
 
-    /// Whether the user may get an object. `resource` is a plural with its group, such as
-    /// `deployments.apps`. An empty namespace or name stands for all.
+    /// Whether the user may get an object. `resource` is the plural resource name followed by the
+    /// API group, such as `deployments.apps`. An empty `namespace` means all namespaces, and an
+    /// empty `name` means all objects.
     pub fn may_get(&self, resource: &str, namespace: &str, name: &str) -> bool {
         let (resource, group) = resource.split_once('.').unwrap_or((resource, ""));
         let ask = RequestAttributes {

@@ -152,7 +152,9 @@ fn parse_token(token: &str) -> Result<Position<'_>, Status> {
         let (namespace, name) = key.split_once('/')?;
         Some((Reverse(revision.parse().ok()?), namespace, name))
     });
-    position.ok_or_else(|| Status::bad_request("continue: not a token of the history"))
+    position.ok_or_else(|| {
+        Status::bad_request("continue: the token was not returned by a request for the history")
+    })
 }
 
 fn selected_name(text: &str) -> Result<String, Status> {

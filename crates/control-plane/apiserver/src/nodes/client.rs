@@ -14,7 +14,7 @@ use super::tunnel::{NodeRequest, NodeTunnel, TunnelIo};
 use crate::server::ApiServer;
 
 impl ApiServer {
-    /// A client for the server's own calls to agents. They are not authorized or audited.
+    /// A client for the server's own calls to agents. These calls are not authorized or audited.
     pub fn node_client(&self) -> NodeClient {
         NodeClient::new(Arc::new(Tunnels(self.options().node_tunnel.clone())))
     }

@@ -1,7 +1,8 @@
-//! Serves the logs that nodes have kept of failed and deleted pods.
+//! Serves the logs of failed and deleted pods. Nodes keep these logs after the pods have ended.
 //!
-//! Nothing records on which node a deleted pod ran, so the replica asks the nodes for each request.
-//! A user who may get the log of a pod may also get the kept logs of pods with that name.
+//! Nothing records on which node a deleted pod ran, so the API server has to query the nodes on
+//! every request. A user who may get the log of a pod may also get the kept logs of pods with that
+//! name.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,9 +27,10 @@ const MAX_NODES: usize = 256;
 const MAX_EVENTS: usize = 2000;
 const MAX_WORKLOADS: usize = 64;
 const NODE_TIMEOUT: Duration = Duration::from_secs(4);
-/// The timeout for all nodes together. It matters if many nodes are down.
+/// The timeout for all nodes together. It limits the wait if many nodes are down.
 const TIMEOUT: Duration = Duration::from_secs(8);
-/// Maximum size of a node's response. JSON takes six bytes for a control character in a log.
+/// Maximum size of a node's response. It allows for JSON escapes, which turn each control character
+/// in a log into six bytes.
 const RESPONSE_BYTES: usize = 2 << 20;
 
 /// Narrows a request for kept logs.
@@ -43,8 +45,8 @@ pub struct KeptLogOptions {
 }
 
 impl ApiServer {
-    /// Lists the pods with the target's name whose logs were kept. If the name is [`ANY_POD`],
-    /// lists all such pods of the namespace.
+    /// Lists the pods that have the name in `target` and for which a node has kept logs. If the
+    /// name is [`ANY_POD`], lists all such pods of the namespace.
     pub async fn kept_logs(
         &self,
         context: &Context,
@@ -62,8 +64,8 @@ impl ApiServer {
                 "workload: expected at most {MAX_WORKLOADS} values such as Job/NAME"
             )));
         }
-        // If the namespace was deleted and created again, a replica that lags could use the UID of
-        // the old namespace.
+        // If the namespace was deleted and created again, a lagging replica could still see the UID
+        // of the old namespace. So catch up first.
         self.read_barrier(context).await?;
         let (filter, nodes, n_nodes) = {
             let snapshot = self.store().snapshot();
@@ -115,7 +117,8 @@ impl ApiServer {
 }
 
 /// The nodes to ask. In a small cluster, these are all nodes. In a large cluster, they are the
-/// nodes of the Events and pods whose names fit the filter.
+/// nodes that run a pod whose name matches the filter, or that have reported an Event about such a
+/// pod.
 fn nodes_to_ask(snapshot: &Snapshot, namespace: &str, filter: &Filter) -> BTreeSet<String> {
     if snapshot.count(NODES) <= MAX_NODES {
         return snapshot.list(NODES, None, None).map(|node| node.key.name.to_string()).collect();

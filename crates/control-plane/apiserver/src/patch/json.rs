@@ -281,7 +281,8 @@ fn charge_shift(n_shifted: &mut usize, n_items: usize) -> Result<(), TooLarge> {
     *n_shifted += n_items;
     if *n_shifted > MAX_SHIFTED_ITEMS {
         return Err(TooLarge(format!(
-            "the JSON patch would shift more than {MAX_SHIFTED_ITEMS} list items: replace long lists as a whole"
+            "the JSON patch would shift more than {MAX_SHIFTED_ITEMS} list items. Replace long \
+             lists as a whole."
         )));
     }
     Ok(())

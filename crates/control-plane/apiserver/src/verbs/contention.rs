@@ -1,9 +1,10 @@
 //! Retries a write that failed because another request changed the object first.
 //!
 //! A client that sends no `resourceVersion` does not expect a conflict, however many other clients
-//! write the same object. If all losers of a race tried again at once, only one would succeed in
-//! each round, and every failure would add an entry to the Raft log. So the losers on one replica
-//! wait in a queue, and only the first in the queue competes with the other replicas.
+//! write the same object. If all failed writes were retried at once, only one would succeed each
+//! time, and every failure would add an entry to the Raft log. So on each replica, the failed
+//! writes to an object wait in a queue. Only the first write in the queue competes with the writes
+//! of other replicas.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -17,14 +18,13 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 use crate::request::{Context, Target};
 use crate::server::ApiServer;
 
-/// The number of races that one write may lose. The timeout of a client's request usually ends it
-/// first.
+/// How many times one write may fail because of a competing write. The client's request usually
+/// times out before this limit is reached.
 const MAX_LOST_RACES: u32 = 1_000;
 /// The longest pause of a write that has reached the front of its queue.
 const MAX_PAUSE: Duration = Duration::from_millis(100);
 
-/// A queue for each object for which writes are waiting. Flow control limits the length of the
-/// queues.
+/// The queues of waiting writes, one for each object. Flow control limits the length of the queues.
 #[derive(Default)]
 pub(crate) struct WriteQueues(parking_lot::Mutex<BTreeMap<Key, Weak<Mutex<()>>>>);
 
@@ -58,7 +58,8 @@ impl Contention {
         }
     }
 
-    /// Waits until it is this write's turn, and this replica has applied the write that has won.
+    /// Waits until it is this write's turn, and until this replica has applied the competing write
+    /// that succeeded.
     pub(crate) async fn wait_to_retry(
         &mut self,
         server: &ApiServer,

@@ -41,7 +41,7 @@ pub fn end_when_idle(
 }
 
 impl ApiServer {
-    /// Completes when [`is_redefined`] holds on this replica.
+    /// Waits until this replica sees that the CRD of `kind` has changed or is gone.
     pub(crate) async fn redefined(self, kind: Kind) {
         let changed = Arc::new(Notify::new());
         let waker = Arc::clone(&changed);

@@ -11,7 +11,8 @@ use serde_json::json;
 
 use super::{apply, create_empty, fetch, patch};
 
-/// Lets all other requests run before a proposal is applied, as a round of consensus does.
+/// A store that delays each proposal, as Raft replication would. Other requests can run during the
+/// delay.
 struct SlowStore(MemoryStore);
 
 impl ReplicatedStore for SlowStore {

@@ -1,4 +1,5 @@
-//! Tests that one namespace leaves room for another: addresses, ports and snapshots of lists.
+//! Tests that one namespace cannot use up what all namespaces share: Service addresses, ports, and
+//! the store snapshots that paginated lists keep.
 
 use kontiki_apiserver::Options;
 use kontiki_apiserver::testing::{self, MemoryStore, jane};
@@ -42,7 +43,8 @@ async fn namespace_leaves_cluster_ips_and_node_ports_to_another() {
         let (n_created, refusal) = fill(&server, "red", &spec).await;
         assert_eq!((n_created, refusal.reason), (54, Reason::Forbidden));
         assert_contains(&refusal, &format!("red would have more than its share of the {cause}"));
-        // So few are left that the second namespace may use all of them.
+        // The remaining addresses or ports are so few that the second namespace may use all of
+        // them.
         let (n_created, refusal) = fill(&server, "blue", &spec).await;
         assert_eq!(n_created, 8);
         assert_contains(&refusal, "range is full");
@@ -95,7 +97,8 @@ async fn large_services_of_one_namespace_leave_room_on_the_nodes_for_another() {
 #[tokio::test]
 async fn abandoned_lists_of_one_namespace_do_not_expire_a_list_of_another() {
     let server = server_with(ServiceRanges::default()).await;
-    // Without recent events, only a kept snapshot can continue a list.
+    // Turn off the history of recent changes. A paginated list can then only continue from a
+    // snapshot that the server has kept for it.
     server.store().set_event_budget(0);
     let page = async |namespace: &str, continue_: Option<String>| {
         let options = ListOptions { limit: 1, continue_, ..ListOptions::default() };

@@ -1,4 +1,4 @@
-//! The state of the backups of snapshots and volumes, for the health checks.
+//! Collects the state of cluster snapshots and volume backups, as input for the health checks.
 
 use k8s_openapi::api::core::v1::Node;
 use kontiki_base::resources::NODES;

@@ -1,5 +1,5 @@
-//! Connects the image store to the backups. Images are backed up to the same destination as
-//! volumes, and with the same key.
+//! Lets the cluster's store of container images use the backup destination. Images are backed up to
+//! the same destination as volumes, and with the same key.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use super::VolumeBackups;
 use crate::record::{self, Record};
 
 impl VolumeBackups {
-    /// Creates the cluster's image store, which uses this destination for its backups.
+    /// Creates the cluster's image store, which backs up its images through `self`.
     pub fn image_store(self: &Arc<Self>) -> ImageStore {
         let agents = self.api.node_client();
         let is_local = self.settings.is_local_cluster();
@@ -54,9 +54,10 @@ impl Backups for VolumeBackups {
         Ok(SnapshotId { series, number })
     }
 
-    /// With cluster settings, the leader uploads images. With config files, the leader may have no
-    /// backup settings or another destination, so the replica that took the last snapshot uploads
-    /// them.
+    /// Whether this replica uploads the images. If backups are configured in the cluster settings,
+    /// the leader uploads them. If each replica has its own config file, the leader may have no
+    /// backup settings or a different destination. In that case, the replica that took the last
+    /// snapshot uploads the images.
     fn is_uploader(&self) -> bool {
         match self.settings.backup_policy() {
             Some(policy) if policy.is_cluster_wide => {
@@ -76,8 +77,8 @@ impl Backups for VolumeBackups {
         };
         let is_new = !self.has_key();
         let key = self.key().await?;
-        // Take a new snapshot now. A cluster that is restored from an earlier snapshot would lack
-        // the key.
+        // The key has just been generated, so no snapshot of the cluster contains it. Take a new
+        // snapshot now, so that a restored cluster has the key.
         if is_new {
             Record::update(&self.consensus, record::NAME, |it| it.is_due_now = true).await?;
         }

@@ -18,15 +18,15 @@ use crate::catalog::emptied;
 use crate::holder::{Holder, count_failure};
 use crate::record::{Completed, Record};
 
-/// The recorded message of a failure begins with this if the connection to the agent has failed.
+/// The prefix of a recorded error message when the connection to the node's agent has failed.
 pub(super) const NODE_FAILURE: &str = "cannot use node";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time limit of a backup or a restore, even if its node keeps responding.
 const JOB_TIMEOUT_HOURS: u64 = 24;
 
 impl VolumeBackups {
-    /// Makes this replica the holder of the record. Returns `None` if the record has changed since
-    /// it was read.
+    /// Locks a claim's backup record, so that no other replica backs up the claim at the same time.
+    /// Returns `None` if the record has changed since it was read.
     pub(super) async fn hold(&self, mut record: Record) -> Result<Option<Holder>> {
         let holder = Holder {
             consensus: self.consensus.clone(),
@@ -39,7 +39,7 @@ impl VolumeBackups {
         Ok(record.write(&self.consensus).await?.then_some(holder))
     }
 
-    /// Backs up a claim whose record is held, and releases the record.
+    /// Backs up a claim whose record was locked with `hold`, and then unlocks the record.
     pub(super) async fn back_up(
         &self,
         local: &LocalClaim,

@@ -1,8 +1,9 @@
-//! The cluster's key for the backups of volumes and images, from which their passwords are derived.
+//! The cluster's key for the backups of volumes and images. The password of each backup repository
+//! is derived from this key.
 //!
-//! It is a Secret, so that it is encrypted at rest and part of snapshots. The newest snapshot can
-//! be older than the key, so the destination also gets a copy of the key, encrypted to
-//! `backup.recipients`.
+//! The key is stored in a Secret, so it is encrypted at rest and included in snapshots of the
+//! cluster. A key that was created after the newest snapshot would be lost with the cluster. So the
+//! backup destination also gets a copy of the key, encrypted to `backup.recipients`.
 
 use std::sync::Arc;
 
@@ -73,7 +74,10 @@ impl Key {
                 _ => {}
             }
         }
-        bail!("the destination does not keep what is written to {}", policy.store.location(&name))
+        bail!(
+            "the destination accepted {}, but did not store it intact",
+            policy.store.location(&name)
+        )
     }
 
     fn manifest(&self) -> Value {

@@ -1,5 +1,5 @@
-//! The replica's side of `kontiki backup`: verifying and deleting backups, and starting anew at a
-//! destination that has lost them.
+//! The replica's side of `kontiki backup`: verifying and deleting backups, and resuming backups at
+//! a destination that has lost its files.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
@@ -19,13 +19,14 @@ use crate::catalog::{self, emptied};
 use crate::holder::MESSAGE_CHARS;
 use crate::record::{self, Record};
 
-/// How many ids of damaged backups a claim's record holds.
+/// The maximum number of damaged backups that a claim's record lists.
 const MAX_RECORDED_IDS: usize = 100;
-/// The length of a backup's ID. A longer ID from a node is not recorded.
+/// The length of a backup's ID. It limits how much of an ID that a node reports is recorded.
 pub(super) const ID_CHARS: usize = 64;
 
 impl VolumeBackups {
-    /// The id of the last backup that this cluster has saved of a claim in this repository.
+    /// The ID of the last backup that this cluster took of a claim, if that backup went to the
+    /// repository `files`.
     pub(super) fn last_id(
         &self,
         local: &LocalClaim,
@@ -66,8 +67,8 @@ impl VolumeBackups {
         Ok(claims)
     }
 
-    /// Has a node read a whole repository. A replica does not do that itself, because the index of
-    /// a large volume would compete with the store for memory.
+    /// Asks a node to verify a claim's whole repository. The replica does not do the work itself,
+    /// because the index of a large repository would take memory that the cluster's store needs.
     pub(super) async fn verify(
         &self,
         namespace: &str,
@@ -111,7 +112,8 @@ impl VolumeBackups {
         })?;
         let error = outcome.error.unwrap_or_else(|| "the node reported no outcome".into());
         let mut result = outcome.verification.context(error)?;
-        // The node cannot find a backup whose snapshot file is gone, so add those from the listing.
+        // The node cannot find a backup whose snapshot file is gone, so add such backups from the
+        // listing.
         for id in listing.unreadable {
             if !result.damaged.items.contains(&id) && !result.intact.items.contains(&id) {
                 result.damaged.items.insert(0, id);
@@ -120,7 +122,8 @@ impl VolumeBackups {
         }
         if let Some(local) = &local {
             self.record_damage(local, &result).await?;
-            // A cluster that rehearses a restore may verify backups without write access.
+            // Write a fresh copy of the key to the destination. This may be forbidden: a cluster
+            // that only tests a restore may verify backups without write access.
             if let Err(error) = key.store_copy(&policy).await
                 && !is_read_only(&error)
             {
@@ -149,7 +152,7 @@ impl VolumeBackups {
         let Verification { damaged, findings, .. } = result;
         if !findings.is_empty() {
             let mut message = format!(
-                "the destination has lost data, and {} backups remain incomplete: {findings}",
+                "the destination has lost data, and {} backups are still damaged: {findings}",
                 damaged.total
             );
             message.truncate(message.floor_char_boundary(MESSAGE_CHARS));

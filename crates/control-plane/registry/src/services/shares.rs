@@ -1,8 +1,9 @@
 //! Keeps one namespace from taking all ClusterIPs or NodePorts. A namespace may hold seven eighths
-//! of what other namespaces leave.
+//! of the addresses or ports that other namespaces do not use.
 //!
 //! A write is only checked if it takes more addresses or ports than it releases, so a namespace
-//! keeps what it has. Concurrent writes do not see each other, and can together exceed the share.
+//! that is over its share can keep and update its existing Services. Concurrent writes do not see
+//! each other, and can together exceed the share.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -38,7 +39,8 @@ pub(crate) struct ShareCheck {
 /// The namespace of the Service that has claimed an address or a port.
 struct Holder(Box<str>);
 
-/// One write, and the store that it is checked against.
+/// The write of one Service. `claims` creates and deletes the objects that reserve the Service's
+/// addresses and ports.
 struct Claimant<'a> {
     registry: &'a Registry,
     namespace: &'a str,
@@ -67,8 +69,8 @@ impl ShareCheck {
         let refuse = |what: &str, remedy: &str| {
             let reason = format!(
                 "the namespace {namespace} would have more than its share of {what}. A namespace \
-                 may use seven eighths of what other namespaces leave. Delete some of its \
-                 Services, or {remedy}."
+                 may use seven eighths of what other namespaces leave. Delete some Services of \
+                 the namespace, or {remedy}."
             );
             Err(forbidden(service.kind.group(), service.kind.plural(), meta.name(), &reason))
         };
@@ -85,7 +87,10 @@ impl ShareCheck {
         let contains = |port: &str| port.parse::<u16>().is_ok_and(|it| range.contains(&it));
         let is_exempt = |port: &str| port.parse().is_ok_and(|it| self.exempt.ports.contains(&it));
         if claimant.exceeds(NODE_PORT_CLAIMS, range.len() as u64, contains, is_exempt) {
-            return refuse("the NodePorts", "widen the range node-port-first to node-port-last");
+            return refuse(
+                "the NodePorts",
+                "widen the range with the settings node-port-first and node-port-last",
+            );
         }
         Ok(())
     }

@@ -45,7 +45,8 @@ impl Fixture {
     }
 }
 
-/// A destination that forbids all deletions, and reads of the files that `is_readable` rejects.
+/// A destination that refuses all deletions. It only allows reads of the files for which
+/// `is_readable` returns true.
 struct Restricted {
     files: Arc<StoredFiles>,
     is_readable: fn(File) -> bool,
@@ -178,12 +179,13 @@ fn chunk_stands_in_for_a_directory_with_the_same_id() {
     let with_empty_tree = fixture.largest_pack();
     fs::write(fixture.path("volume/cluster.json"), EMPTY_TREE).unwrap();
     let backup = fixture.back_up();
-    // Lose the tree, so that only the chunk has this id. The archiver produces the same state if it
-    // stores the chunk first.
+    // The listing of the empty directory (a tree) has the same bytes as the file's chunk, and so
+    // the same id. Delete the tree, so that only the chunk remains. A backup produces the same
+    // state if it stores the chunk first.
     lose(&with_empty_tree);
     assert!(fixture.restores(&backup));
 
-    // restic needs the blob under both types, also after a prune.
+    // restic needs the data both as a tree and as a chunk, so a prune must keep both.
     fixture.open().apply_retention(&fixture.back_up(), 1).unwrap();
     let cipher = crate::format::Cipher::new(&fixture.password.master_key());
     let runtime = fixture.runtime.handle().clone();
@@ -204,8 +206,8 @@ fn pruning_by_a_rehearsal_frees_its_own_space_and_spares_the_original() {
         let backup = fixture.back_up_to(&repository, |it| it.cluster = "rehearsal".into());
         repository.apply_retention(&backup.unwrap(), 1).unwrap();
     }
-    // Three photos remain: one of the original cluster, the newest of the rehearsal, and one in a
-    // retired pack.
+    // Three versions of the photo remain: the original cluster's version, the newest version of the
+    // cluster "rehearsal", and a version in a pack that is waiting to be deleted.
     assert_eq!(fixture.stored_bytes() / 70_000, 3);
     assert_eq!(fixture.stored("index").len(), 1);
     assert!(fixture.read_backup(&fixture.open(), &original.id).unwrap().0 == expected);

@@ -1,5 +1,5 @@
-//! Tests that a repository of release 21fc088e stays usable. That release took four backups, kept
-//! two, and pruned the rest.
+//! Tests that a repository that Kontiki wrote at commit 21fc088e stays usable. That version took
+//! four backups, kept two, and pruned the rest.
 
 use super::*;
 
@@ -18,7 +18,8 @@ fn repository_of_an_earlier_release_restores_before_and_after_a_prune() {
     assert_eq!(old.iter().map(|it| it.number).collect::<Vec<_>>(), [3, 4]);
     let numbers: String = (1..=10_000).map(|n| format!("{n}\n")).collect();
 
-    // The second prune deletes the packs that the first one has retired.
+    // A prune only marks unused packs, and a prune on the next day deletes them. Run for three
+    // days, to check the backups before and after both steps.
     for day in 0..3 {
         let repository = fixture.open_with(fixture.files(), NOW_MS + day * DAY_MS);
         for backup in &old {

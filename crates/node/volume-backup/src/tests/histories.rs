@@ -233,8 +233,8 @@ impl History<'_> {
         self.restore_with_restic(&new);
         let after = self.reliable().verify().unwrap().intact.items;
         assert!(before.intact.items.iter().chain([&new.id]).all(|id| after.contains(id)));
-        // A damaged backup can only stay damaged if the volume has changed since, and so no longer
-        // has the lost data.
+        // The new backup uploads lost data again if the volume still has it. So an earlier backup
+        // may only stay damaged if the volume has changed since that backup.
         for backup in rejected {
             if after.contains(&backup.id) {
                 assert!(self.restore(&self.reliable(), &backup));

@@ -107,7 +107,7 @@ impl Keyring {
                 }
                 Some(("settled", migration_target)) => settled = Some(migration_target.to_owned()),
                 Some(("key", rest)) => keys.push(key(rest).map_err(|reason| invalid(&reason))?),
-                _ => return Err(invalid("written by a newer build, or not a keyring line")),
+                _ => return Err(invalid("the line is invalid, or was written by a newer build")),
             }
         }
         if keys.is_empty() || keys.len() > MAX_KEYS {

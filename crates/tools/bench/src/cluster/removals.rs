@@ -1,6 +1,7 @@
-//! Measures how long the removal of an endpoint takes. It uses canaries: pods without an owner that
-//! join an application's Service, and are then deleted or fail their probe. Using the pods of
-//! Deployments instead would change the rate of pod starts.
+//! Measures how long it takes until all nodes know that an endpoint was removed. It uses canaries:
+//! standalone pods that join an application's Service, and are then deleted or fail their probe.
+//! Removing the pods of Deployments instead would start replacements, and so change the rate of pod
+//! starts.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -20,16 +21,17 @@ use crate::simulated::{CANARY_LABEL, Change, FAILING_LABEL, SAMPLE_TIMEOUT, node
 use crate::workloads;
 
 const CANARIES_PER_SECOND: u32 = 2;
-/// The most canaries that can exist at once. Each canary waits for two samples, and each wait ends
-/// after `SAMPLE_TIMEOUT`.
+/// The most canaries that can exist at once. Each canary waits twice: for its endpoint to be added,
+/// and for it to be removed. Each wait lasts at most `SAMPLE_TIMEOUT`.
 const MAX_CANARIES: usize = 2 * (SAMPLE_TIMEOUT.as_secs() as usize) * CANARIES_PER_SECOND as usize;
-/// A prime, which spreads the canaries over applications and namespaces.
+/// The step from one canary's application to the next. A prime spreads the canaries over all
+/// applications and namespaces.
 const STRIDE: usize = 7907;
 const SLICES: &str = "/apis/discovery.k8s.io/v1/endpointslices";
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl Cluster<'_> {
-    /// Starts canaries for the duration of the rollouts. Returns the first failure.
+    /// Keeps starting canaries while the benchmark's rollouts run. Returns the first failure.
     pub(super) async fn sample_removals(&self) -> Option<String> {
         if self.workloads.n_services == 0 {
             return None;
@@ -81,8 +83,8 @@ impl Cluster<'_> {
         send(worker, "DELETE", &path, &json!({ "gracePeriodSeconds": 0 })).await
     }
 
-    /// Watches EndpointSlices, and records for each sample when its slice was stored. Runs until
-    /// the future is dropped.
+    /// Watches EndpointSlices, and records when the change of each measured endpoint was stored.
+    /// Runs until the future is dropped.
     pub(super) async fn follow_slices(&self) -> Infallible {
         loop {
             let Err(error) = self.watch_slices().await;

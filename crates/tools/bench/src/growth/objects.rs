@@ -9,7 +9,7 @@ use crate::workloads::Workloads;
 pub const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
 /// A TLS Secret of the size of a real certificate and key. The content is not a usable certificate,
-/// but replicas pass it on anyway.
+/// but the control plane distributes the Secret anyway.
 pub fn secret(workloads: &Workloads, idx: usize) -> (String, Value) {
     let secret = json!({
         "metadata": { "name": format!("site-{idx}") }, "type": "kubernetes.io/tls",

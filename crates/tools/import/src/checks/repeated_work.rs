@@ -1,5 +1,5 @@
-//! Reports pods and Jobs whose copies would repeat work that the old cluster has done or is still
-//! doing.
+//! Reports the pods and Jobs that, once imported, would repeat work that the old cluster has done
+//! or is still doing.
 
 use crate::findings::{Findings, Topic};
 use crate::object::{CRON_JOB, JOB, POD};
@@ -17,8 +17,8 @@ pub fn check(item: &Item<'_>, findings: &mut Findings) {
         POD => (
             "The pod has no controller. Its copy starts at once and runs its command again, while \
              the original keeps running.",
-            "If the pod must not run twice, such as a database migration, let it finish or delete \
-             it before you import.",
+            "If the pod must not run twice (for example, because it migrates a database), let it \
+             finish or delete it before you import.",
         ),
         JOB if has_started => (
             "The Job has started in the old cluster. Its copy runs again from the beginning, and \

@@ -1,5 +1,6 @@
-//! Fills claims from tar archives, for commands other than `import`, such as `compose up
-//! --copy-volumes`. It reuses the helper pods of an import.
+//! Copies files from tar archives into PersistentVolumeClaims. A temporary helper pod mounts the
+//! claims and unpacks the archives, as it does for `kontiki import`. This module lets other
+//! commands, such as `compose up --copy-volumes`, do the same.
 
 use anyhow::{Context as _, Result, anyhow};
 use bytes::Bytes;
@@ -33,7 +34,8 @@ for file in * .[!.]* ..?*; do
     if [ -e "$file" ] || [ -L "$file" ]; then echo found; exit; fi
 done"#;
 
-/// A helper pod that mounts claims of one namespace. Its methods take the index of a claim.
+/// Writes to claims of one namespace through a helper pod. The methods identify a claim by its
+/// index in the list that was passed to `new`.
 pub struct ClaimWriter {
     api: Api,
     claims: Vec<Key>,
@@ -50,8 +52,8 @@ impl ClaimWriter {
         HelperPod::new(&self.api, &Vec::from_iter(&self.claims))
     }
 
-    /// Starts or replaces the helper pod. It runs on a node that also suits `user`, the spec of a
-    /// pod that will use the claims.
+    /// Starts or replaces the helper pod. `user` is the spec of a pod that will use the claims
+    /// later. The helper pod runs on a node where that pod can run too.
     pub async fn start(&self, image: &str, user: Option<&PodSpec>) -> Result<()> {
         self.pod().start_writer(image, user).await?;
         let checked = self.pod().run(CHECK_TOOLS, 0, &[]).await?.wait().await;
@@ -62,12 +64,14 @@ impl ClaimWriter {
         self.pod().run(FIND_FILES, claim, &[]).await?.wait().await
     }
 
-    /// Returns whether the claim still needs an archive. Fails if it has files.
+    /// Prepares a claim for `extract`. Returns false if an earlier run has already unpacked the
+    /// files. Fails if the claim contains other files.
     pub async fn prepare(&self, claim: usize) -> Result<bool> {
         self.pod().prepare(claim).await
     }
 
-    /// Unpacks an archive with its owners and modes. The files appear with [`Self::commit`].
+    /// Unpacks an archive into a temporary directory of the claim, and keeps the files' owners and
+    /// modes. [`Self::commit`] moves the files into place.
     pub async fn extract(
         &self,
         claim: usize,

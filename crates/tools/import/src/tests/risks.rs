@@ -18,7 +18,8 @@ fn claim(volume: Option<&str>) -> Object {
     object(CLAIM, json!({"metadata": {"annotations": {SOURCE_UID: CLAIM}}, "spec": spec}))
 }
 
-/// Whether each retention is due, and the subjects of the findings.
+/// Plans which volumes get the reclaim policy `Retain`. Returns, for each affected claim, whether
+/// this import can set the policy. Also returns the objects that the import warns about.
 fn retentions(source: Vec<Object>, existing: Vec<Object>) -> (Vec<bool>, Vec<String>) {
     let objects = existing.iter().map(|it| (it.key.clone(), it.clone())).collect();
     let target = Target { objects, ..Target::default() };
@@ -41,7 +42,8 @@ fn retained_volume_gets_a_retained_successor() {
     assert_eq!(retentions(source("Retain"), vec![class("Retain")]), nothing);
     assert_eq!(retentions(source("Delete"), vec![class("Delete")]), nothing);
 
-    // A later run catches up once the claim is bound.
+    // An unbound claim from an earlier import has to wait. A later import sets the policy once the
+    // claim is bound.
     assert_eq!(retentions(source("Retain"), vec![claim(None)]), (vec![false], named()));
     let bound = |policy: &str| vec![claim(Some("new")), volume("new", policy)];
     assert_eq!(retentions(source("Retain"), bound("Delete")), (vec![true], named()));

@@ -15,7 +15,7 @@ use crate::claim::ClaimName;
 #[derive(Default)]
 pub(super) struct Placement {
     pub(super) nodes: Vec<Node>,
-    /// The pods in the namespaces of the claims to place.
+    /// All pods in the namespaces of the claims that need a node.
     pub(super) pods: Vec<Pod>,
     /// The node of each claim with a local volume, by `namespace/name`.
     claims: BTreeMap<String, String>,
@@ -29,9 +29,9 @@ impl Placement {
         *self.n_volumes.entry(node.to_owned()).or_default() += 1;
     }
 
-    /// Chooses and records a node for a claim. If the claim's pods use other local volumes, it must
-    /// be the node of those. Otherwise, nodes without a pod of the same controller come first, and
-    /// then nodes with few volumes.
+    /// Chooses and records a node for a claim. If the claim's pods use other local volumes, the
+    /// node of those volumes is the only candidate. Otherwise, prefer a node that runs no other pod
+    /// of the same controller, and then the node with the fewest volumes.
     pub(super) fn choose(&mut self, claim: &ClaimName) -> Option<String> {
         let pods = (self.pods.iter())
             .filter(|pod| namespace_of(*pod) == claim.namespace && !pod.phase().is_terminal());

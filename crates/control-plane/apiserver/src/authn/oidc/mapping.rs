@@ -231,7 +231,9 @@ fn require_email_verified(
     let extra = mappings.extra.iter().map(|extra| &extra.value_expression);
     let mut expressions = rules.chain(extra).chain([username]);
     if selects(username, "email") && !expressions.any(|source| selects(source, "email_verified")) {
-        let message = "uses claims.email, so it, a claim validation rule or an extra mapping must use claims.email_verified";
+        let message = "uses claims.email without claims.email_verified. Use \
+                       claims.email_verified in this expression, in a claim validation rule, or \
+                       in an extra mapping.";
         return Err(invalid("claimMappings.username.expression", message));
     }
     Ok(())
@@ -258,7 +260,9 @@ impl Attribute {
                 let name = given.claim;
                 Ok(Some(Self::Claim { name, prefix }))
             }
-            (true, false, None) => invalid_prefix("required with claim. Use \"\" for no prefix."),
+            (true, false, None) => {
+                invalid_prefix("required if claim is set. Use \"\" for no prefix.")
+            }
             (false, _, Some(_)) => invalid_prefix("can only be set together with claim"),
             (false, true, None) => {
                 let field = format!("{parent}.expression");

@@ -15,8 +15,8 @@ use url::{Position, Url};
 
 use super::{Body, Client, Error, ExchangeError, Peer, read_body};
 
-/// A request is repeated up to ten times after a redirect or a `Retry-After`. client-go allows ten
-/// repeats for each of the two.
+/// A request is repeated up to ten times after a redirect or a `Retry-After`. For comparison,
+/// client-go allows ten redirects and ten retries.
 const REQUESTS: Policy = Policy::attempts(11);
 
 impl Client {
@@ -97,8 +97,8 @@ fn retry_after(response: &Response<Incoming>) -> Option<Duration> {
     Some(Duration::from_secs(seconds.into()))
 }
 
-/// Decodes a webhook's reply, whatever its content type. Upstream reads a reply that does not begin
-/// like JSON as YAML, which includes JSON after a byte order mark.
+/// Decodes a webhook's reply, whatever its content type. If the reply does not start with `{`, it
+/// is parsed as YAML, as upstream does. This also accepts JSON that starts with a byte order mark.
 pub(crate) fn decode_reply(bytes: &[u8]) -> Result<Value, String> {
     let failed = |cause: String| format!("couldn't get version/kind; json parse error: {cause}");
     if bytes.trim_ascii_start().starts_with(b"{") {

@@ -1,5 +1,6 @@
-//! Limits the tunnels to the pods of one namespace. The limit for each user is not enough, because
-//! a team can have many users.
+//! Limits how many tunnels may be open to the pods of one namespace. A tunnel is a stream from the
+//! API server to a node, as for `exec` or `port-forward`. The separate limit for each user is not
+//! enough, because a team can have many users.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ type Scope = (String, Option<String>);
 #[derive(Clone, Default)]
 pub struct TunnelShares(Arc<Mutex<HashMap<Scope, usize>>>);
 
-/// One open tunnel. It counts against its namespace's share until it is dropped.
+/// One open tunnel. It counts against the limits of its namespace until it is dropped.
 pub struct TunnelShare {
     shares: TunnelShares,
     scopes: [Scope; 2],
@@ -45,7 +46,8 @@ impl TunnelShares {
         };
         let pods = snapshot.by_field(PODS, "spec.nodeName", node);
         let pod = pods.into_iter().find(|pod| *pod.header.uid == *pod_uid);
-        // If the pod has just been deleted, its namespace is unknown. All such pods use one share.
+        // If the pod has just been deleted, its namespace is unknown. All such pods are counted
+        // together, under an empty name.
         let namespace = pod.map_or_else(String::new, |pod| pod.key.namespace.to_string());
         let scopes = [(namespace.clone(), None), (namespace.clone(), Some(node.to_owned()))];
         let limits = [(TUNNELS_PER_NAMESPACE, "replica"), (TUNNELS_PER_NAMESPACE_AND_NODE, "node")];

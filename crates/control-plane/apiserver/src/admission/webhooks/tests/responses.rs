@@ -1,6 +1,5 @@
-//! Tests of the response formats that real webhooks use.
-//! `scripts/checks/differential` checks the same
-//! formats against kube-apiserver.
+//! Tests of the response formats that real webhooks use. `scripts/checks/differential` checks the
+//! same formats against kube-apiserver.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
