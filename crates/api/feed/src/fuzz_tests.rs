@@ -1,5 +1,6 @@
-//! Fuzzes the code with which a node reads the feed. A panic there would end the agents of all
-//! nodes at once.
+//! Fuzzes the code with which a node reads the feed, which is the stream of changes to Services,
+//! EndpointSlices, Nodes and NetworkPolicies that the control plane sends. A panic in that code
+//! would crash the agents of all nodes at once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,7 +41,7 @@ impl Known {
     }
 }
 
-/// An update that carries a whole slice.
+/// An update that carries a whole EndpointSlice.
 fn slice_update(slice: CompactSlice) -> FeedUpdate {
     let header = Some(slice.header);
     let endpoints = slice.endpoints.into_values().collect();
@@ -111,8 +112,9 @@ fn damaged_update_is_rejected_or_leaves_the_state_of_a_resume() {
         };
         let resumed = Known::default().with(cache.apply(true, changes).unwrap());
         assert!(observed.is_ok() && tracker.request() == cache.request());
-        // The two states only agree for an ordinary update. The cache holds back an update without
-        // a position, and passes on no removals for a reset.
+        // `known` comes from applying the updates one by one, and `resumed` from applying them
+        // together. They may differ in two cases: the cache delays an update that has no position,
+        // and it does not report the objects that a reset removes.
         let update = FeedUpdate::decode(input).unwrap();
         if update.position.is_some() && !update.reset {
             assert_eq!(known, resumed);

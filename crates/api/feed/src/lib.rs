@@ -33,8 +33,8 @@ pub enum Error {
     #[error("failed to decompress a message of the feed")]
     Corrupt,
     #[error(
-        "a change of {namespace}/{name} does not apply to the state that this node has received \
-         before"
+        "cannot apply a change to {namespace}/{name}, because the change does not match the \
+         version that this node has"
     )]
     Mismatch { namespace: String, name: String },
 }

@@ -143,10 +143,10 @@ async fn check_no_cluster_calls(config: &ServerConfig) -> Result<()> {
     }
     bail!(
         "refusing to found a new cluster: {data_dir} has no data, but a replica at {caller} has \
-         called this machine as a member of an existing cluster. To rejoin, run `kontiki member \
-         remove {id}` and `kontiki token create --role server` on another replica's machine, and \
-         start this replica with [join] in place of replica-id. To found a new cluster anyway, \
-         stop the old cluster and delete {marker}.",
+         contacted this machine and expects it to be a member of an existing cluster. To rejoin, \
+         run `kontiki member remove {id}` and `kontiki token create --role server` on another \
+         replica's machine, and start this replica with [join] in place of replica-id. To found a \
+         new cluster anyway, stop the old cluster and delete {marker}.",
         data_dir = config.data_dir.display(),
         caller = files::read(&marker)?.trim(),
         id = config.replica_id.max(FIRST_ID),

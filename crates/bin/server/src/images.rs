@@ -19,7 +19,8 @@ use kontiki_rest::AuthorizingHandler;
 use serde_json::json;
 use tokio::time::timeout;
 
-/// The size limit of an offer. It is three times the size of an offer with the maximum number of
+/// The size limit of an offer, which is the description of an image that a client sends before it
+/// uploads the layers. The limit is three times the size of an offer with the maximum number of
 /// layers.
 const MAX_OFFER_BYTES: usize = 64 << 10;
 const OFFER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -109,14 +110,18 @@ fn parse(method: &Method, uri: &Uri, node: Option<&str>) -> Result<Operation, St
     match (method, verb, node) {
         (&Method::POST, PULL, Some(node)) => Ok(Operation::Pull { image, node: node.to_owned() }),
         (&Method::POST, PULL, None) => forbidden("only nodes may pull the cluster's images"),
-        // Nodes may create pods, which would also authorize an upload. That right is only meant for
-        // mirror pods.
+        // Nodes are refused explicitly. They have the right to create pods (for mirror pods), so
+        // they would otherwise pass the RBAC check for uploads.
         (_, _, Some(_)) => forbidden("nodes may not upload images"),
         (&Method::POST, OFFER, None) => Ok(Operation::Offer(image)),
         (&Method::PUT, "", None) => {
             let mut query = url::form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
             let node = query.find(|(name, _)| name == "node").map(|(_, node)| node.into_owned());
-            let missing = || Status::bad_request("node: must name the node that the offer chose");
+            let missing = || {
+                Status::bad_request(
+                    "node: must be the node that was named in the response to the offer",
+                )
+            };
             Ok(Operation::Upload { image, node: node.ok_or_else(missing)? })
         }
         _ => unsupported(),

@@ -1,5 +1,7 @@
-//! Runs a coordinator for each volume of the class `standby` while this replica is the leader. This
-//! module gives the coordinators access to the store, the API and the nodes.
+//! Runs a coordinator for each volume of the class `standby` while this replica is the leader. A
+//! coordinator keeps a second copy of its volume on another node, and switches to that copy after a
+//! drain or a failure. This module gives the coordinators access to the store, the API and the
+//! nodes.
 
 mod nodes;
 
@@ -108,7 +110,7 @@ impl Volume {
         Some((volume.revision, node.revision, n_pods))
     }
 
-    /// Points the volume at another copy, and marks the previous one as superseded.
+    /// Points the PersistentVolume at the copy `new`, and records that the copy `old` is outdated.
     fn change_owner(
         &self,
         volume: &mut PersistentVolume,

@@ -32,10 +32,10 @@ pub(crate) async fn check(config: &ServerConfig, consensus: &Consensus) -> Resul
         }
     };
     bail!(
-        "{} is from before a restore or recovery: the replica at {} has replaced its cluster \
-         {cluster_id}. To join the new cluster, move this directory away and use `kontiki token \
-         create --role server`. To go back to the old cluster, stop the new cluster and delete \
-         {}.",
+        "{} is from before a restore or recovery. The replica at {} runs a new cluster that has \
+         replaced cluster {cluster_id}. To join the new cluster, move this directory away and use \
+         `kontiki token create --role server`. To go back to the old cluster, stop the new \
+         cluster and delete {}.",
         dir.display(),
         successor.endpoint,
         marker.display()

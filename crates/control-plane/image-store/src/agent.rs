@@ -1,4 +1,5 @@
-//! The client of an agent's `/clusterImages`, with limits on time and size.
+//! A client for the `/clusterImages` API of a node's agent, which lists, exports, receives and
+//! removes images. Each request has a time limit and a size limit.
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use tokio::time::{sleep, timeout};
 /// How long a transfer may make no progress. Docker Engine copies a whole image before it sends the
 /// first byte.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
-/// How long a node may take to verify and unpack a transfer after its last byte.
+/// How long a node may take to verify and unpack an image after the last byte has arrived.
 const UNPACK_TIMEOUT: Duration = Duration::from_secs(1800);
 /// The time limit of a listing and of a removal.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -104,7 +105,8 @@ impl<'a> Agent<'a> {
         Ok(read_transfer(response.into_body()))
     }
 
-    /// Sends a transfer, which may take any time as long as it makes progress.
+    /// Sends an image to the node. There is no overall time limit, but the transfer fails if it
+    /// stalls.
     pub(crate) async fn put(self, image: &ClusterImage, transfer: Content) -> Result<Description> {
         let (progress, mut sent_bytes) = watch::channel(0);
         let count = move |chunk: &bytes::Bytes| progress.send_modify(|n| *n += chunk.len() as u64);

@@ -1,8 +1,9 @@
-//! Backs up the cluster's images. It uploads each image that has not expired to the backup
-//! destination. It deletes an expired image once the last snapshot that needs the image is gone.
+//! Backs up the cluster's images. Each image is uploaded to the backup destination. An image
+//! expires after it has been unused for some time, and its backup is deleted once no snapshot of
+//! the cluster needs the image any more.
 //!
-//! One replica does all of this in a single task, so a deletion cannot remove a layer that an
-//! upload relies on.
+//! One replica (the uploader) does all of this in a single task, so a deletion cannot remove a
+//! layer that an upload relies on.
 
 mod destination;
 mod encryption;
@@ -24,15 +25,16 @@ use crate::record::{self, BackupState, Record, hex_of};
 use crate::{ImageStore, PERIOD};
 
 pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(60);
-/// How often the backup of one image is read completely, to detect damaged files. The images take
-/// turns.
+/// How often a backup is read in full to detect damaged files. Only one image is read each time,
+/// and the images take turns.
 pub(crate) const SCRUB_PERIOD: Duration = Duration::from_secs(6 * 3600);
 const MAX_ERROR_CHARS: usize = 500;
 
-/// What the uploading replica remembers between rounds. Times are monotonic.
+/// What the uploading replica remembers between calls of `back_up`. Times are monotonic.
 #[derive(Default)]
 pub(crate) struct Uploader {
-    /// The number of the snapshot after which the files were last listed.
+    /// The number of the newest snapshot at the time when the files were last checked. The check is
+    /// repeated after each new snapshot.
     checked_after: Option<u64>,
     retry_at: BTreeMap<ClusterImage, Duration>,
     scrub_at: Option<Duration>,
@@ -73,7 +75,8 @@ impl ImageStore {
         let config = export.has_config.then_some(image.id());
         let blobs = config.into_iter().chain(export.layers.iter().map(|it| hex_of(it)));
         let blobs: Vec<_> = blobs.map(str::to_owned).collect();
-        // The series only tells where to look first, so a restore does not depend on it.
+        // Each cluster writes to its own directory, which is named after its series. The other
+        // series are searched too, so the image is found even if the series is unknown.
         let series = self.backups.last_snapshot().unwrap_or_default().series;
         destination.read(&series, image.namespace(), blobs).await
     }
@@ -106,7 +109,8 @@ impl ImageStore {
                 && record.backup.folder != Some(folder.location())
                 && !uploader.retry_at.contains_key(&record.image)
             {
-                // This also delays the next attempt for an image that no node has now.
+                // Set the retry time in advance, so that it also applies if no node has the image
+                // at the moment.
                 uploader.retry_at.insert(record.image.clone(), now + RETRY_DELAY);
                 match self.upload_image(&record.image, &folder).await {
                     Ok(true) => drop(uploader.retry_at.remove(&record.image)),
@@ -166,7 +170,8 @@ impl ImageStore {
                 return Ok(false);
             }
             self.upload_blob(image, &blob, &sources, folder).await?;
-            // Until it has been read back, the file must not count as a copy.
+            // Read the file back, and mark it as damaged unless that succeeds. Otherwise the next
+            // attempt would accept the file just because it exists.
             let is_intact = folder.is_intact(&blob).await;
             if !matches!(is_intact, Ok(true)) {
                 self.record_damage(image.namespace(), &blob).await?;
@@ -269,7 +274,8 @@ impl ImageStore {
         Ok(())
     }
 
-    /// Reads the backups of all wanted images. Damaged ones are then uploaded again.
+    /// Reads the backups of all images that have not expired. Damaged backups are marked for
+    /// another upload.
     ///
     /// `is_shared` tells whether all replicas are known to see the same files at the destination.
     pub async fn verify(&self, is_shared: bool) -> Result<Verification> {

@@ -31,7 +31,8 @@ impl ImageStore {
         holders.iter().take(MAX_SOURCES).map(|it| it.name.clone()).collect()
     }
 
-    /// Copies the image to a node, and records the node as a holder.
+    /// Copies the image to a node, and adds the node to the image's list of holders (the nodes that
+    /// have it).
     pub(crate) async fn copy_to(&self, record: &Record, node: &str) -> Result<()> {
         let offer = Offer { description: record.description.clone(), engine_id: None };
         let missing = self.agent(node).offer(&record.image, &offer).await?;

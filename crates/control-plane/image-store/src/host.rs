@@ -10,8 +10,8 @@ use crate::Destination;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SnapshotId {
-    /// A random name of the cluster's backups. It is empty until the cluster has begun its first
-    /// snapshot.
+    /// A random name that distinguishes this cluster's backups from those of other clusters. It is
+    /// empty until the cluster has begun its first snapshot.
     pub series: String,
     pub number: u64,
 }

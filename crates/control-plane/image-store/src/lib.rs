@@ -44,7 +44,7 @@ use self::nodes::Nodes;
 use self::slots::Slots;
 pub use self::summary::{Summary, Unavailable};
 
-/// The time between two rounds of the periodic work.
+/// How often the periodic tasks (upkeep and backups) run.
 const PERIOD: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]

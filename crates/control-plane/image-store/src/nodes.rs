@@ -68,7 +68,7 @@ impl NodeView {
     }
 }
 
-/// The nodes of a snapshot.
+/// The nodes in a snapshot of the cluster's state.
 #[derive(Clone, Copy)]
 pub(crate) struct Nodes<'a> {
     snapshot: &'a Snapshot,

@@ -1,5 +1,5 @@
-//! Decides which nodes get a copy of an image, and which of those nodes the image's record lists as
-//! holders.
+//! Decides which nodes get a copy of an image, and which nodes the image's record lists as holders.
+//! A holder is a node that is known to have the image.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +13,8 @@ use crate::record::Record;
 
 /// How many machines should have a copy of each image that has not expired.
 const COPIES: usize = 2;
-/// The most nodes that a record lists, so that a DaemonSet does not cause a write for each node.
+/// The maximum number of holders in a record. Without a limit, the image of a DaemonSet would cause
+/// one write of the record for each node of the cluster.
 pub(crate) const MAX_HOLDERS: usize = 32;
 
 /// The nodes that have the image and are connected.
@@ -27,7 +28,8 @@ pub(crate) fn is_lasting(node: &NodeView) -> bool {
     node.is_ready && !node.is_cordoned
 }
 
-/// The nodes on which one more copy would make the image safer; none if it has enough.
+/// The nodes on which one more copy would make the image safer. The list is empty if the image has
+/// enough copies.
 pub(crate) fn useful_targets(nodes: Nodes<'_>, record: &Record) -> Vec<Arc<NodeView>> {
     let holders = connected_holders(nodes, record);
     let all: BTreeSet<_> = holders.iter().map(|it| nodes.machine_of(it)).collect();
@@ -58,7 +60,7 @@ pub(crate) fn lacks_second_copy(nodes: Nodes<'_>, record: &Record) -> bool {
 }
 
 /// Orders nodes by how much of the image they probably have already, judging by the namespace's
-/// `records`. A hash breaks ties. It keeps the images of one namespace on the same nodes, and
+/// `records`. A hash breaks ties. The hash keeps the images of one namespace on the same nodes, and
 /// spreads different namespaces over the cluster.
 pub(crate) fn rank(
     mut candidates: Vec<Arc<NodeView>>,
@@ -85,8 +87,9 @@ pub(crate) fn rank(
     candidates.iter().map(|node| node.name.clone()).collect()
 }
 
-/// Adds a node to the holders of an image. If the list is full, this preferably drops a holder that
-/// is not a reliable copy on a machine of its own.
+/// Adds a node to the holders of an image. If the list is full, one entry is dropped: preferably a
+/// node that is not ready, is cordoned, or shares its machine with another holder. If there is no
+/// such node, the new node is not added.
 pub(crate) fn add_holder(nodes: Nodes<'_>, record: &mut Record, node: &str) {
     if record.is_held_by(node) {
         return;

@@ -46,7 +46,7 @@ pub(crate) struct Record {
 pub(crate) struct BackupState {
     /// The path or URL of the directory that has all blobs.
     pub(crate) folder: Option<String>,
-    /// The blobs whose files exist, but have to be written again.
+    /// The blobs whose backup files are damaged or lost, and have to be uploaded again.
     pub(crate) damaged: BTreeSet<String>,
     /// Why the last attempt failed.
     pub(crate) error: Option<String>,
@@ -83,7 +83,8 @@ impl Record {
     /// Assigns the image to the namespace with this UID, and revives it if it has expired.
     pub(crate) fn claim(&mut self, namespace_uid: &str) {
         namespace_uid.clone_into(&mut self.namespace_uid);
-        // The files of an expired image may be partly deleted.
+        // Back the image up again, because some of its files may have been deleted after it
+        // expired.
         if self.expired_at.take().is_some() {
             self.backup.folder = None;
         }
@@ -108,8 +109,8 @@ fn name_of(image: &ClusterImage) -> String {
     format!("{PREFIX}{}.{}.{}", image.namespace(), image.name(), image.id())
 }
 
-/// The stored record of an image. If it cannot be decoded, it is never overwritten, because it says
-/// which blobs must be kept.
+/// The stored record of an image. A record that cannot be decoded is never overwritten, because it
+/// may be the only list of the blobs that must be kept.
 fn stored(image: &ClusterImage) -> kontiki_replication::Record<Record> {
     kontiki_replication::Record::named(name_of(image), IfUndecodable::Refuse)
 }
@@ -141,7 +142,7 @@ fn with_prefix(snapshot: &Snapshot, prefix: &str) -> Vec<Option<Arc<Record>>> {
     objects.take_while(|it| it.key.name.starts_with(prefix)).map(|it| decode(&it)).collect()
 }
 
-/// All records. Those of a namespace are adjacent.
+/// All records, sorted so that the records of each namespace are adjacent.
 pub(crate) fn all(snapshot: &Snapshot) -> Vec<Arc<Record>> {
     with_prefix(snapshot, PREFIX).into_iter().flatten().collect()
 }
@@ -156,7 +157,8 @@ pub(crate) fn complete_namespace(snapshot: &Snapshot, namespace: &str) -> Option
     with_prefix(snapshot, &format!("{PREFIX}{namespace}.")).into_iter().collect()
 }
 
-/// The records that the users of a namespace may see: its own images that have not expired.
+/// The records that the users of a namespace may see. Expired images are left out, and so are the
+/// images of a deleted namespace with the same name.
 pub(crate) fn owned_by(snapshot: &Snapshot, namespace: &str) -> Vec<Arc<Record>> {
     let mut records = in_namespace(snapshot, namespace);
     let uid = namespace_uid(snapshot, namespace);

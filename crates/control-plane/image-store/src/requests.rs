@@ -16,8 +16,8 @@ use crate::nodes::Nodes;
 use crate::record::{self, Record};
 use crate::{ImageStore, agent, placement, retention, usage};
 
-/// An offer is sent to nodes until `COMPARED_NODES` of them have answered, but to at most
-/// `MAX_ASKED_NODES`.
+/// Before an upload, a client describes its image in an offer. The offer is forwarded to one node
+/// after another, until `COMPARED_NODES` nodes have answered or `MAX_ASKED_NODES` have been tried.
 const COMPARED_NODES: usize = 3;
 const MAX_ASKED_NODES: usize = 6;
 
@@ -74,15 +74,15 @@ impl ImageStore {
         needs.into_iter().min_by_key(|it| it.layers.len()).ok_or_else(|| {
             let cause = failure.unwrap_or_else(|| {
                 anyhow!(
-                    "the cluster needs a ready node with free disk space and an agent of this \
-                     release"
+                    "the cluster needs a ready node that has free disk space and runs this \
+                     release of the agent"
                 )
             });
             unavailable(cause.context(format!("no node can store the image {}", image.name())))
         })
     }
 
-    /// Relays a transfer to a node.
+    /// Relays the image that a client uploads to a node, and records the image.
     pub async fn upload(
         &self,
         image: &ClusterImage,
@@ -111,7 +111,8 @@ impl ImageStore {
     pub async fn pull(&self, image: &ClusterImage, node: &str) -> Result<StoredImage, Status> {
         if !usage::is_needed_on(&self.current().await?, node, image) {
             let namespace = image.namespace();
-            let message = format!("no pod of namespace {namespace:?} on node {node} names {image}");
+            let message =
+                format!("no pod of namespace {namespace:?} on node {node} uses the image {image}");
             return Err(Status::new(Reason::Forbidden, message));
         }
         let _slot = self.slots.acquire(image.namespace()).await?;
@@ -144,8 +145,8 @@ impl ImageStore {
         })
     }
 
-    /// The description that comes from the image's own config. The description in an offer is only
-    /// the client's claim.
+    /// Returns the image's description from its record or from the node, which has read the image's
+    /// config. The description in an offer cannot be trusted, because the client wrote it.
     async fn description_on(
         &self,
         node: &str,
@@ -189,7 +190,7 @@ impl ImageStore {
             let name = image.name();
             stored
                 .warnings
-                .push(format!("the image {name} is on one machine only for now: {cause}"));
+                .push(format!("the image {name} is currently stored on only one machine: {cause}"));
         }
         Ok(stored)
     }

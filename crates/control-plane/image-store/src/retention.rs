@@ -11,8 +11,8 @@ use crate::record::Record;
 
 const GIB: u64 = 1 << 30;
 const HOUR_MS: u64 = 3_600_000;
-/// How long an unused image is kept. This is longer than the history from which `kontiki undo`
-/// restores objects.
+/// How long an unused image is kept. This is longer than the history of changes is kept, so an
+/// object that `kontiki undo` restores still finds its image.
 pub(crate) const GRACE_PERIOD_MS: u64 = 8 * 24 * HOUR_MS;
 /// An unused image is kept at least this long, even beyond the limits for unused images, so that
 /// its rollout has time to begin.
@@ -25,8 +25,8 @@ const MAX_BYTES: u64 = 1024 * GIB;
 /// releases do not reach the limits above.
 const MAX_UNUSED_IMAGES: usize = 200;
 const MAX_UNUSED_BYTES: u64 = 100 * GIB;
-/// The most records of expired images in a namespace. Older records are dropped, and their files
-/// stay in the backups.
+/// The maximum number of expired images per namespace whose records are kept. Older records are
+/// dropped, and their files stay in the backups.
 const MAX_EXPIRED_IMAGES: usize = 1000;
 
 /// Fails if the namespace, which has `records`, has no room for the image.
@@ -50,8 +50,9 @@ pub(crate) fn admit(
     Ok(())
 }
 
-/// The unused images of one namespace that expire now. An image expires early if `is_full` is true
-/// for one of its holders, because nodes do not remove these images by themselves.
+/// The unused images of one namespace that expire now. `is_full` tells whether a node is low on
+/// disk space. An image on such a node expires early, because the node's own garbage collection
+/// does not remove the cluster's images.
 pub(crate) fn expiring(
     records: &[Arc<Record>],
     is_full: impl Fn(&str) -> bool,
@@ -63,7 +64,8 @@ pub(crate) fn expiring(
     let mut expiring = Vec::new();
     let mut size_bytes = 0_u64;
     for (n_newer, (since_unix_ms, record)) in unused.into_iter().enumerate() {
-        // The image's own size is added afterwards, so that the newest one always fits.
+        // Only the newer images count against the size limit here, so the newest unused image never
+        // exceeds it.
         let is_excess = n_newer >= MAX_UNUSED_IMAGES
             || size_bytes >= MAX_UNUSED_BYTES
             || record.holders.iter().any(|it| is_full(it));

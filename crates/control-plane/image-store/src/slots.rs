@@ -12,7 +12,7 @@ use tokio::time::timeout;
 const MAX_TRANSFERS: usize = 128;
 const MAX_TRANSFERS_PER_NAMESPACE: usize = 16;
 /// How long a request waits for a free slot. Waiting is better than refusing at once, because a
-/// node that is refused backs off.
+/// node whose pull is refused waits for a backoff period before it tries again.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Slots {

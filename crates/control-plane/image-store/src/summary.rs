@@ -8,7 +8,7 @@ use crate::{ImageStore, placement, record};
 pub struct Summary {
     pub n_images: usize,
     pub unavailable: Vec<Unavailable>,
-    /// The images that are on one machine, although the cluster has several.
+    /// The images that are stored on only one machine, although the cluster has several machines.
     pub single_copies: Vec<ClusterImage>,
     /// The images whose last backup has failed, with the error.
     pub backup_failures: Vec<(ClusterImage, String)>,
@@ -18,7 +18,7 @@ pub struct Summary {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Unavailable {
     pub image: ClusterImage,
-    /// The nodes that have it, but are down.
+    /// The nodes that have the image, but are down.
     pub holders: Vec<String>,
     pub is_backed_up: bool,
 }

@@ -1,5 +1,6 @@
-//! Asks nodes in turn which images they have. This corrects the records, for example after a disk
-//! was wiped, and removes the images that are no longer wanted.
+//! Asks nodes in turn which images they have. The answers are used to correct each image's record,
+//! which lists the nodes that have the image (its holders). A record is wrong after a disk was
+//! wiped, for example. Expired images are also removed from the nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,14 +18,16 @@ use crate::{ImageStore, placement};
 
 const NODES_PER_ROUND: usize = 16;
 const HOLDER_PERIOD: Duration = Duration::from_secs(60);
-/// How often a node is asked if it has images, but no record lists it as a holder.
+/// The interval for asking a node that seems to have images, although no record lists it as a
+/// holder.
 const OTHER_PERIOD: Duration = Duration::from_secs(600);
-/// How long an image without a record stays on a node. Its upload may still be running, or it may
-/// be newer than a restored snapshot.
+/// How long an image without a record stays on a node. The image is not removed at once, because
+/// its upload may still be running, or the cluster may have been restored from a snapshot that
+/// predates the image.
 pub(crate) const UNRECORDED_GRACE_PERIOD: Duration = Duration::from_secs(24 * 3600);
 const REMOVALS_PER_VISIT: usize = 16;
 
-/// The last visit of each connected node. Times are monotonic.
+/// When each connected node was last asked, and what was found there. Times are monotonic.
 #[derive(Default)]
 pub(crate) struct Survey(BTreeMap<String, Visit>);
 
@@ -156,7 +159,8 @@ impl ImageStore {
     }
 
     async fn remove_from(&self, node: &str, image: &ClusterImage) -> Result<()> {
-        // Another replica may have stored the image again.
+        // Check again with the latest state, because a user may just have uploaded the image again
+        // through another replica.
         self.store.read_barrier().await?;
         if !self.is_unwanted(image) {
             return Ok(());

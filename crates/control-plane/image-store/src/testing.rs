@@ -1,6 +1,7 @@
 //! A cluster in memory, with fake agents and a directory for its backups.
 //!
-//! A fake transfer has one line for each entry: the description as JSON, or a layer's digest.
+//! The fake agents send an image as text. The first line is the image's description as JSON, and
+//! each further line is the digest of a layer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -52,11 +53,13 @@ pub(crate) fn transfer(config: Option<&Description>, layers: &[String]) -> Strin
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) images: BTreeMap<String, BTreeMap<ClusterImage, Description>>,
-    /// The nodes whose agents fail every request, and those that never respond to a transfer.
+    /// The agents of the `broken` nodes fail every request. The agents of the `hanging` nodes never
+    /// respond to an upload.
     pub(crate) broken: BTreeSet<String>,
     pub(crate) hanging: BTreeSet<String>,
     pub(crate) n_requests: usize,
-    /// The layers of each transfer that a node has received, and all that nodes have exported.
+    /// `received` has the layers of each upload to a node. `exported` has all layers that nodes
+    /// have sent.
     pub(crate) received: Vec<Vec<String>>,
     pub(crate) exported: Vec<String>,
     pub(crate) has_backups: bool,
@@ -75,7 +78,8 @@ pub(crate) struct Fake {
 }
 
 impl Fake {
-    /// Each node is on a machine of its own, and the namespace `shop` exists.
+    /// Creates a cluster in which each node is on a machine of its own, and the namespace `shop`
+    /// exists.
     pub(crate) fn with_nodes(names: &[&str]) -> Arc<Self> {
         let replica = SoleReplica::new("c");
         let fake = Self {

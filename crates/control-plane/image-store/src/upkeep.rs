@@ -20,7 +20,8 @@ use crate::survey::Survey;
 use crate::usage::{self, Scope, Usage};
 use crate::{ImageStore, PERIOD, placement, retention};
 
-/// How often a cluster without records looks for images that are left on its nodes.
+/// How often the leader checks the nodes for leftover images while the cluster has no image
+/// records.
 const IDLE_PERIOD: Duration = Duration::from_secs(600);
 const MAX_CONCURRENT_COPIES: usize = 4;
 const COPY_RETRY_DELAY: Duration = Duration::from_secs(30);
@@ -28,12 +29,12 @@ const COPY_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// makes the second copy itself.
 const UPLOAD_HEAD_START_MS: u64 = 60_000;
 
-/// What the leader remembers between rounds.
+/// What the leader remembers between calls of `review`.
 #[derive(Default)]
 pub(crate) struct Upkeep {
     usage: Usage,
     survey: Survey,
-    /// While there are no records, rounds are skipped until this monotonic time.
+    /// While there are no records, `review` does nothing until this monotonic time.
     idle_until: Duration,
 }
 
@@ -59,12 +60,14 @@ impl ImageStore {
         }
     }
 
-    /// Brings the records up to date with the objects and with some of the nodes.
+    /// Updates the records: notes which images are in use, lets unused images expire, and asks some
+    /// of the nodes which images they have.
     pub(crate) async fn review(&self, upkeep: &mut Upkeep) -> Result<()> {
         if self.is_idle(upkeep) {
             return Ok(());
         }
-        // A new leader may not have applied the objects that name an image yet.
+        // Wait for the latest state. A new leader may not have applied all writes yet, and could
+        // mistake an image for unused.
         self.store.read_barrier().await?;
         let snapshot = self.snapshot();
         let mut usage = std::mem::take(&mut upkeep.usage);
@@ -98,7 +101,8 @@ impl ImageStore {
         }
         let is_idle = now < upkeep.idle_until;
         if is_idle {
-            // Drop the usage, which would keep old revisions of all pods in memory.
+            // Drop the reference counts, because they would keep old revisions of all pods in
+            // memory.
             upkeep.usage = Usage::default();
         }
         is_idle
@@ -130,8 +134,8 @@ impl ImageStore {
 
     async fn expire(&self, now_unix_ms: u64) -> Result<()> {
         let snapshot = self.snapshot();
-        // No image expires while it is unknown which snapshots may need it. The health checks
-        // report that error.
+        // An expired image must record the last snapshot of the cluster that may need it. If that
+        // snapshot cannot be determined, no image expires. The health checks report the error.
         let Ok(last) = self.backups.last_snapshot() else {
             return Ok(());
         };
@@ -141,7 +145,8 @@ impl ImageStore {
             for read in retention::expiring(records, is_full, now_unix_ms) {
                 tracing::info!(image = %read.image, "an unused image has expired");
                 self.modify(&read.image, |_, record| {
-                    // An offer may have renewed the grace period meanwhile.
+                    // Skip a record that has changed. A client may just have pushed the image
+                    // again, which restarts its grace period.
                     if record.revision == read.revision {
                         record.expired_at = Some(last.clone());
                     }
@@ -155,7 +160,7 @@ impl ImageStore {
         Ok(())
     }
 
-    /// The wanted images that need another copy, starting with those in use.
+    /// The unexpired images that need another copy. Images that are in use come first.
     pub(crate) fn needing_copies(&self) -> Vec<Arc<Record>> {
         let snapshot = self.snapshot();
         let now_unix_ms = self.clock.unix_ms();

@@ -1,5 +1,5 @@
-//! Tracks which of the cluster's images are in use. An image is in use if a pod, a pod template, a
-//! kept revision or a custom resource refers to it.
+//! Tracks which of the cluster's images are in use. An image is in use if a pod, a pod template, an
+//! old revision of a workload or a custom resource refers to it.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,8 +53,9 @@ pub(crate) fn any_node_lists_images(snapshot: &Snapshot) -> bool {
     snapshot.list(NODES, None, None).any(|node| START.find(&node.bytes()).is_some())
 }
 
-/// Whether a pod on this node, in the image's namespace, refers to the image. The status of pods
-/// and mirror pods do not count, because the node itself can write them.
+/// Whether a pod on this node, in the image's namespace, refers to the image. Mirror pods and
+/// references in a pod's status do not count. The node itself can write both, and could use them to
+/// get any image.
 pub(crate) fn is_needed_on(snapshot: &Snapshot, node: &str, image: &ClusterImage) -> bool {
     let pods = snapshot.by_field(PODS, "spec.nodeName", node);
     pods.iter().filter(|pod| named_by(pod).contains(image)).any(|pod| {

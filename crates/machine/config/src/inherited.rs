@@ -58,7 +58,8 @@ impl InheritedSettings {
                 );
             } else {
                 warnings.push(format!(
-                    "{key} {own} overrides {value} of {}. Set the same value on all replicas.",
+                    "{key} is set to {own}, which overrides the cluster's value {value} in {}. \
+                     Set the same value on all replicas.",
                     path.display()
                 ));
             }

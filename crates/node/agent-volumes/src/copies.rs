@@ -1,8 +1,9 @@
-//! Stores on this node which copy of each claim is current, and keeps pods and backups away from
-//! superseded copies. `kontiki_volume_copies` describes the protocol.
+//! A move or a restore of a local volume leaves its claim with several copies of the data. This
+//! module keeps a record on the node's disk of which copy is current (a [`Choice`]), and keeps pods
+//! and backups from using the superseded copies. `kontiki_volume_copies` describes the protocol.
 //!
-//! A record is kept after its directories are deleted, because restoring a snapshot of the cluster
-//! can bring back a PersistentVolume that refers to a deleted directory.
+//! A record is kept even after the claim's directories are deleted, because restoring a snapshot of
+//! the cluster can bring back a PersistentVolume that refers to a deleted directory.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -72,7 +73,7 @@ pub(super) fn record(node: &NodeInfo, choice: Choice) -> Result<(), PathError> {
 }
 
 /// Fails if a volume refers to a superseded directory, or if the cluster has been restored and the
-/// volume has not been checked yet.
+/// nodes have not yet reported whether they have a newer copy.
 pub fn check_current(node: &NodeInfo, volume: &PersistentVolume) -> Result<(), Error> {
     let Some((location, claim)) = Location::of(volume).zip(claim_of(volume)) else {
         return Ok(());
@@ -89,8 +90,8 @@ pub fn check_current(node: &NodeInfo, volume: &PersistentVolume) -> Result<(), E
     Ok(annotated.map_or(Ok(()), |choice| record(node, choice))?)
 }
 
-/// Runs [`check_current`] for each volume that refers to a directory. Backups need this check,
-/// because a backup of a superseded directory would become the claim's newest backup.
+/// Runs [`check_current`] for each volume that refers to the directory `handle`. Backups need this
+/// check, because a backup of a superseded directory would become the claim's newest backup.
 pub(crate) fn check_directory(
     node: &NodeInfo,
     cache: &ObjectCache,

@@ -37,8 +37,9 @@ pub enum Error {
     #[error("{0} \"{1}\" references non-existent key: {2}")]
     MissingKey(&'static str, String, String),
     #[error(
-        "the pod's volumes would take over {0} MiB more than its ConfigMaps and Secrets. Mount \
-         one volume several times instead of repeating an object, or select keys with `items`."
+        "the pod's volumes would exceed the size of its ConfigMaps and Secrets by more than {0} \
+         MiB. Instead of using the same object in several volumes, mount one volume several \
+         times, or select keys with `items`."
     )]
     ProjectionTooLarge(usize),
     #[error("no container {0:?}")]

@@ -17,7 +17,8 @@ pub(crate) struct ExclusiveVolumes(Mutex<State>);
 struct State {
     /// The uid of the pod that uses each PersistentVolume.
     holders: BTreeMap<String, String>,
-    /// The assigned pods that have ended. Their status in the cache may still say that they run.
+    /// The uids of this node's pods that have ended. Their status in the cache may still say that
+    /// they run.
     ended: BTreeSet<String>,
 }
 

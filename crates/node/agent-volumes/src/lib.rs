@@ -169,11 +169,12 @@ impl VolumeManager {
             return size_limit::check(self, pod, volume).await;
         }
         let files = projection.files(volume)?;
-        // Restrict the parent directory. The root of the volume is world-writable, so the machine's
-        // users must not reach it.
+        // The root of the volume is world-writable. Restrict its parent directory, so that other
+        // users of the machine cannot reach the volume.
         let parent = self.node.pod_dir(pod.uid()).join(dirs::VOLUMES);
         dirs::make_dir(&parent, 0o750).map_err(with_path(&parent))?;
-        // A volume that is already on disk stays there, because containers have mounted it.
+        // Keep the files in memory unless they come from a ConfigMap. A volume that has already
+        // been written is not moved, because containers have mounted it.
         if volume.config_map.is_none() && !atomic_writer::has_written(&root) {
             empty_dir::in_memory(&self.node, pod, &root).map_err(with_path(&root))?;
         }

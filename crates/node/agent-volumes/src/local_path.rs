@@ -33,9 +33,8 @@ use super::{Error, VolumeManager, copies, dirs, standby};
 
 /// The subdirectory of the data directory that holds the volumes.
 const VOLUMES: &str = "local-volumes";
-/// The subdirectory of the data directory that has a file for each volume, with the name of the
-/// claim that used the volume last. This helps to identify a directory whose PersistentVolume is
-/// gone.
+/// The subdirectory of the data directory that records which claim last used each volume, in one
+/// file per volume. This helps to identify a directory whose PersistentVolume is gone.
 const LAST_CLAIMS: &str = "volume-claims";
 
 /// The handle of a local-path volume on this node.
@@ -44,7 +43,8 @@ pub(crate) fn handle<'a>(node: &NodeInfo, volume: &'a PersistentVolume) -> Optio
     (owner == node.name && is_plain(handle)).then_some(handle)
 }
 
-/// The directory of a shared volume that another node of this machine owns.
+/// The directory of a volume that belongs to another node on the same machine. `None` unless the
+/// volume is shared among the nodes of that machine.
 pub(crate) fn path_on_sibling(node: &NodeInfo, volume: &PersistentVolume) -> Option<PathBuf> {
     let (owner, handle) = local_source(volume)?;
     let is_sibling = owner != node.name && is_plain(owner) && node.data_dir.ends_with(&node.name);
@@ -80,7 +80,7 @@ fn last_claim_path(node: &NodeInfo, handle: &str) -> PathBuf {
     node.data_dir.join(LAST_CLAIMS).join(handle)
 }
 
-/// The claim that used a directory last, as `namespace/name`. This is only a hint, so it is `None`
+/// The claim that last used a directory, as `namespace/name`. This is only a hint, so it is `None`
 /// both if no pod has used the directory and if the file cannot be read.
 fn last_claim(node: &NodeInfo, handle: &str) -> Option<String> {
     fs::read_to_string(last_claim_path(node, handle)).ok()
@@ -102,7 +102,7 @@ pub(super) fn check_not_moving(volume: &PersistentVolume) -> Result<(), Error> {
 }
 
 /// Prepares a volume's directory for a pod. If the directory is known to have existed and is now
-/// missing, this fails instead of creating it again, because a database would take an empty
+/// missing, this fails instead of creating it again, because a database would mistake an empty
 /// directory for a new installation.
 pub(super) async fn ensure(
     volumes: &VolumeManager,

@@ -109,8 +109,8 @@ impl VolumeManager {
             } else if !HAS_WARNED.swap(true, Ordering::Relaxed) {
                 tracing::warn!(
                     %error,
-                    "the agent may not mount volumes in the kubelet's directory, so backup tools \
-                     will not find them there"
+                    "the agent is not permitted to mount volumes in the kubelet's directory, so \
+                     backup tools will not find them there"
                 );
             }
         }

@@ -1,8 +1,9 @@
 //! Enforces the sizes of local volumes while their disk is low on space or inodes.
 //!
-//! A directory has no quota, and may exceed its claim's size as long as the disk has room. Sizes
-//! start to apply well before the disk reaches the eviction threshold, because stopping a claim's
-//! pods frees no space.
+//! A directory has no quota, and may exceed its claim's size as long as the disk has room.
+//! Enforcement begins well before the disk reaches the eviction threshold. Waiting for the
+//! threshold would be too late, because stopping a claim's pods does not free the space that the
+//! claim uses.
 
 use std::path::PathBuf;
 
@@ -18,9 +19,9 @@ use super::tree::TreeUsage;
 use super::usage::Reuse;
 use super::{Error, VolumeManager, claims, local_path};
 
-/// Sizes apply once the free space is within some headroom of the eviction threshold. This is the
-/// smallest headroom. A control-plane replica on the same disk needs up to 256 MiB to accept
-/// writes.
+/// Sizes are enforced once the free space falls below the eviction threshold plus some headroom.
+/// These constants bound the headroom. The minimum leaves room for a control-plane replica on the
+/// same disk, which needs up to 256 MiB to accept writes.
 const MIN_HEADROOM_BYTES: u64 = 384 << 20;
 const MAX_HEADROOM_BYTES: u64 = 4 << 30;
 /// While inodes are low, a claim may have one file per this many bytes of its size.
@@ -58,8 +59,8 @@ impl LocalVolume {
         volumes.local_path.meter.measure(&self.namespace, &self.path, Reuse::Briefly).await
     }
 
-    /// The number of bytes and of files by which the volume exceeds its size. A tree that could not
-    /// be measured completely may hide any amount, so it always counts as exceeding.
+    /// The number of bytes and of files by which the volume exceeds its size. A directory that
+    /// could not be measured completely may be of any size, so it always counts as too large.
     fn excess(&self, usage: TreeUsage) -> [u64; 2] {
         let bytes = usage.bytes.saturating_sub(self.size_bytes);
         let n_files = usage.n_files.saturating_sub(self.size_bytes / BYTES_PER_FILE);
@@ -72,7 +73,7 @@ fn levels(node: &NodeInfo) -> [ResourceLevel; 2] {
     disk_levels(node, &local_path::folder(node))
 }
 
-/// Whether space and inodes, in this order, are low enough for sizes to apply. An eviction
+/// Whether space and inodes, in this order, are low enough for sizes to be enforced. An eviction
 /// threshold of zero turns the check off.
 fn shortages([space, inodes]: [ResourceLevel; 2]) -> [bool; 2] {
     [
@@ -87,7 +88,7 @@ pub(crate) fn check_room(node: &NodeInfo, bytes: u64) -> anyhow::Result<()> {
     let spare = space.free.saturating_sub(space.threshold).saturating_sub(headroom(&space));
     anyhow::ensure!(
         bytes <= spare,
-        "the volume needs {} of the disk, which can spare {}",
+        "the volume needs {} of disk space, but the node can only spare {}",
         size(bytes),
         size(spare)
     );
@@ -98,7 +99,7 @@ fn headroom(space: &ResourceLevel) -> u64 {
     space.threshold.clamp(MIN_HEADROOM_BYTES, MAX_HEADROOM_BYTES)
 }
 
-/// Whether sizes apply at present.
+/// Whether the sizes of volumes are currently enforced.
 pub fn is_enforced(node: &NodeInfo) -> bool {
     shortages(levels(node)).contains(&true)
 }

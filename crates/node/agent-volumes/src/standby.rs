@@ -1,6 +1,11 @@
 //! Creates, opens and deletes this node's copies of volumes of the class `standby`, and tracks
 //! which pods use them.
 //!
+//! Such a volume has a writable copy on one node (the owner), and a read-only copy on another node
+//! (the standby). The standby grants the owner a lease. If the lease expires, the volume's pods are
+//! cut off from the network, so that the standby can safely take over. A copy is identified by its
+//! handle, which is the name of its directory.
+//!
 //! A copy is prepared under a hidden name and then renamed. Before it is deleted, it gets a hidden
 //! name again. So after a crash each copy is either complete or hidden, and the agent removes the
 //! hidden ones when it starts.
@@ -58,7 +63,8 @@ pub struct StandbyVolumes {
     /// Set once the hidden directories that an earlier agent process left have been removed.
     swept: OnceCell<()>,
     creating: AsyncMutex<()>,
-    /// The running conversions of plain directories, by the handle of the new copy.
+    /// The running tasks that copy a plain directory into a new file system, by the handle of the
+    /// new copy.
     conversions: Mutex<BTreeMap<String, AbortOnDropHandle<Result<()>>>>,
     ordered: Notify,
 }
@@ -136,7 +142,7 @@ impl StandbyVolumes {
 
     async fn sweep(&self) {
         let sweep = async || {
-            // `run` logs it if the directory cannot be listed.
+            // A failure to list the directory is ignored here, because `run` logs it.
             for name in self.names().unwrap_or_default().iter().filter(|it| it.starts_with('.')) {
                 if let Err(error) = remove(self.files_in(name)).await {
                     tracing::warn!(name, "failed to remove an unfinished file system: {error:#}");
@@ -211,8 +217,9 @@ impl StandbyVolumes {
     /// Mounts a copy, and keeps it writable until the pod is released.
     pub(crate) async fn acquire(&self, pod: &Pod, handle: &str) -> Result<()> {
         let copy = self.open(handle)?;
-        // Return early if the pod has the copy already. This is called whenever the volumes of a
-        // running pod are refreshed, and must not wait for the lock then.
+        // Return early if the pod has the copy already. This function also runs whenever the
+        // volumes of a running pod are refreshed, and such a refresh must not wait for the copy's
+        // lock.
         if self.host.handles_of(pod.uid())?.contains(&copy.handle)
             && copy.files.is_writable().unwrap_or(false)
         {
@@ -222,8 +229,8 @@ impl StandbyVolumes {
         Ok(self.host.add_user(pod, handle)?)
     }
 
-    /// Puts a pod's sandbox under the leases of its volumes. This must succeed before each
-    /// container of the pod is created.
+    /// Sets up the firewall rules that cut a pod off from the network when the lease of one of its
+    /// volumes expires. This must succeed before each container of the pod is created.
     pub async fn fence(&self, pod: &Pod) -> Result<()> {
         for handle in self.host.handles_of(pod.uid())? {
             self.open(&handle)?.fence_new_pods().await?;
@@ -232,13 +239,12 @@ impl StandbyVolumes {
     }
 
     /// Records that a pod no longer uses its copies. Call this when the pod's containers have ended
-    /// for good. During a drain it waits until the pod's volumes have moved, so that `kubectl
-    /// drain` does not end before that.
+    /// for good. During a drain, this function waits until the pod's volumes have moved, so that
+    /// `kubectl drain` does not end before that.
     pub async fn release(&self, pod_uid: &str) -> Result<()> {
         let handles = self.host.remove_user(pod_uid)?;
         if !handles.is_empty() && self.is_being_drained(pod_uid) {
-            // Waiting is a courtesy to `kubectl drain`, so a copy that cannot be examined is
-            // skipped.
+            // The wait only delays `kubectl drain` and protects no data, so errors are ignored.
             let unused =
                 handles.iter().filter(|it| self.host.users(it).is_ok_and(|it| it.is_empty()));
             let copies: Vec<SharedCopy> = unused.filter_map(|it| self.open(it).ok()).collect();
@@ -286,8 +292,9 @@ impl StandbyVolumes {
 
     /// Answers lease requests on a UDP port for as long as any copy grants a lease.
     async fn grant_leases(&self) {
-        // Use the address of the newest order. An orphaned copy may still have the address that the
-        // node had before it joined again.
+        // Each copy stores the address that the leader last told it to listen on. Use the newest of
+        // these addresses, because a leftover copy may still have the address that the node had
+        // before it rejoined the cluster.
         let wanted = || {
             let copies = self.copies.lock();
             let states = copies.values().map(|(copy, _)| copy.state());

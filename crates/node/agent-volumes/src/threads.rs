@@ -1,6 +1,6 @@
-//! Threads for work on volumes whose duration the volume's users control: measuring and deleting
-//! files, and waiting for file servers. Each namespace has its own threads, so that a slow volume
-//! delays no other namespace.
+//! Runs slow volume operations on separate threads: measuring and deleting files, and waiting for
+//! file servers. A pod can make these operations take arbitrarily long. Each namespace has its own
+//! threads, so that a slow volume delays no other namespace.
 
 use std::io;
 
@@ -27,7 +27,7 @@ impl<const LIMIT: usize> NamespaceThreads<LIMIT> {
             // agent exits.
             std::thread::Builder::new().name("volume".into()).spawn(move || {
                 let _permit = permit;
-                // The caller may have timed out.
+                // Sending fails if the caller has stopped waiting, which is harmless.
                 let _ = sender.send(work());
             })?;
             result.await.map_err(io::Error::other)

@@ -1,4 +1,5 @@
-//! Measures and removes directory trees whose content pods control.
+//! Measures and removes directory trees. Pods write these trees, so their content cannot be
+//! trusted.
 //!
 //! Each step acts on one name in an open directory and follows no symbolic link. Removal does not
 //! use `fs::remove_dir_all`, because that takes a stack frame and a file descriptor for each level,
@@ -48,7 +49,7 @@ impl fmt::Display for TreeUsage {
 }
 
 /// Measures the files below a directory, without entering other file systems. A file with several
-/// hard links counts once, and one that is removed meanwhile is skipped.
+/// hard links counts once, and a file that is removed during the measurement is skipped.
 pub fn usage(dir: &Path, max_files: u64) -> TreeUsage {
     let mut usage = TreeUsage::default();
     let (Ok(top), Ok(device)) = (File::open(dir), dir.metadata().map(|it| it.dev())) else {

@@ -26,7 +26,7 @@ const MAX_BRIEF_REUSE: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, Copy)]
 pub enum Reuse {
     Briefly,
-    /// For the health checks, which ask around the clock.
+    /// For the health checks, which poll constantly and would otherwise keep the disk busy.
     Long,
 }
 
@@ -88,7 +88,7 @@ impl UsageMeter {
         finished.is_none_or(|(at, took)| at.elapsed() > 2 * (MAX_BRIEF_REUSE + took))
     }
 
-    /// Drops the result of a deleted directory.
+    /// Forgets the measurement of a directory that is being deleted.
     pub fn forget(&self, dir: &Path) {
         self.directories.lock().remove(dir);
     }

@@ -1,4 +1,5 @@
-//! Encodes a blob as one entry of a transfer: a tar entry that is compressed as one zstd frame.
+//! Encodes a blob for a transfer, which is the stream in which an image is sent to another machine.
+//! Each blob becomes one tar entry, compressed as one zstd frame.
 
 use std::io::{self, Write as _};
 
@@ -9,7 +10,7 @@ use ring::digest::{Context, SHA256};
 use crate::config::{digest, format_digest};
 use crate::{ByteStream, Error, oci};
 
-/// zstd's default, which is faster than most networks.
+/// zstd's default level, which compresses faster than most networks can send.
 const COMPRESSION_LEVEL: i32 = 3;
 
 /// Encodes a config or an uncompressed layer as one entry of a transfer.
@@ -53,7 +54,8 @@ impl Entry {
         while let Some(chunk) = self.content.try_next().await? {
             self.hash.update(&chunk);
             self.encoder.write_all(&chunk)?;
-            // Yield to other tasks, because the content stream may never be pending.
+            // Yield to other tasks, because this loop would occupy the thread if the content stream
+            // is always ready.
             tokio::task::yield_now().await;
             if !self.encoder.get_ref().is_empty() {
                 return Ok((std::mem::take(self.encoder.get_mut()).into(), Some(self)));

@@ -1,4 +1,5 @@
-//! Decodes the zstd frames of a transfer, in chunks of a bounded size.
+//! Decompresses a transfer, which is an image that is sent as a series of zstd frames. The output
+//! is read in chunks of a bounded size.
 
 use bytes::{Buf as _, Bytes};
 use futures::TryStreamExt as _;
@@ -13,8 +14,8 @@ pub(crate) struct Frames {
     input: ByteStream,
     /// The input that the decoder has not consumed yet.
     pending: Bytes,
-    /// The size of the input so far. It needs its own limit, because empty frames produce no
-    /// output.
+    /// The size of the input so far. The input is limited separately from the output, because a
+    /// sender could otherwise send empty frames forever.
     n_received: u64,
     decoder: Decoder<'static>,
     is_in_frame: bool,

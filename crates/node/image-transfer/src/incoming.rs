@@ -1,4 +1,5 @@
-//! Verifies a transfer, and turns it into an archive that a runtime can load.
+//! Verifies a transfer (an image that another machine sends), and turns it into an archive that a
+//! container runtime can load.
 //!
 //! Layers are passed to the runtime as they arrive. The config and the manifests are written last,
 //! after all layers are verified. A runtime therefore never creates an image from a bad or
@@ -70,8 +71,8 @@ impl Incoming {
             let copied = self.copy(&mut archive, &tag, present, room_bytes).await;
             if let Err(error) = &copied {
                 // Pass the error on, or the runtime would mistake the end of the stream for the end
-                // of the archive. A cloned sender always has room for one message, so this only
-                // fails if the load has ended.
+                // of the archive. A cloned sender always has room for one message, so sending only
+                // fails if the runtime has stopped reading.
                 let _ = archive.clone().try_send(Err(io::Error::other(error.to_string())));
             }
             copied
@@ -115,9 +116,10 @@ impl Incoming {
     }
 
     async fn copy_layer(&mut self, archive: &mut Sender, diff_id: &str, size: u64) -> Result<()> {
-        // Reject a layer that is too short for a tar archive. Runtimes identify a stack of layers
-        // by the digest of a short text. An image with that text as its "layer" would get the
-        // unpacked files of another namespace.
+        // Reject a layer that is too short to be a tar archive, because it could be an attack. A
+        // runtime identifies a stack of unpacked layers by its chain ID, which is the digest of a
+        // short text. A "layer" that consists of this text would have the same digest, so the
+        // runtime would give the image the unpacked files of another namespace's image.
         if (1..BLOCK_BYTES as u64).contains(&size) {
             return Err(Error::Invalid(format!("the layer {diff_id} is not a tar archive")));
         }

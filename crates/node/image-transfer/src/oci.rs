@@ -75,8 +75,8 @@ pub(crate) fn file(name: &str, content: &[u8]) -> Vec<u8> {
 /// The end of an archive, with everything except the layers.
 ///
 /// It describes the image in two formats. Docker's classic store reads `manifest.json`. containerd
-/// prefers the OCI layout, and only in that format does it accept an archive that omits layers from
-/// its content store.
+/// prefers the OCI layout. Only in that format may an archive omit the layers that containerd
+/// already has in its content store.
 pub(crate) fn trailer(tag: &str, config: &[u8], layers: &[Descriptor]) -> Bytes {
     let config_digest = digest(config);
     let manifest = json!({

@@ -73,8 +73,8 @@ impl SavedImage {
         &self.description
     }
 
-    /// A transfer of the layers with these diff ids, each once and in the image's order. The stream
-    /// may outlive `self`.
+    /// Encodes the layers with these diff ids for sending, preceded by the config if `has_config`
+    /// is true. Each layer is sent once, in the image's order. The stream may outlive `self`.
     pub fn transfer(&self, has_config: bool, layers: &[String]) -> Result<ByteStream> {
         if let Some(unknown) = layers.iter().find(|it| !self.layers.contains_key(*it)) {
             return Err(Error::UnknownLayer(unknown.clone()));

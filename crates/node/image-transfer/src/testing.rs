@@ -41,7 +41,7 @@ impl TestImage {
         describe(&self.config).expect("a test image has a valid config")
     }
 
-    /// A transfer of the config and the layers at these positions.
+    /// Encodes the config and the layers with these indexes, as a sender would.
     pub fn transfer(&self, layers: &[usize]) -> ByteStream {
         let mut blobs = vec![self.config.clone()];
         blobs.extend(layers.iter().map(|index| self.layers[*index].clone()));

@@ -1,5 +1,5 @@
-//! Tests that read the archives of each kind of image store, and receive valid and invalid
-//! transfers.
+//! Tests of reading image archives in the Docker and OCI formats, and of receiving valid and
+//! invalid transfers (images that another machine sends).
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -30,7 +30,8 @@ async fn read(archive: &[u8], selector: Selector) -> Result<SavedImage> {
     SavedImage::read(chunks(archive, 4096), tempfile::tempdir().unwrap().path(), selector).await
 }
 
-/// The outcome of a transfer, and what a runtime would have read of its archive.
+/// Receives a transfer. Returns the outcome, and the chunks of the archive that a runtime would
+/// have read.
 async fn receive(
     id: &str,
     transfer: ByteStream,
@@ -213,7 +214,8 @@ async fn config_cannot_smuggle_in_unverified_layers() {
         let error = refusal(&forged.id(), forged.transfer(&[])).await;
         assert!(error.contains("ambiguous field") || error.contains("duplicate field"), "{error}");
     }
-    // The digest of this text is the name under which runtimes keep the two unpacked layers.
+    // This "layer" is the text whose digest is the chain ID of the two secret layers. A runtime
+    // would mistake it for those layers, which it has already unpacked.
     let forged = TestImage::with_layers("amd64", vec![secret.join(" ").into()]);
     assert!(refusal(&forged.id(), forged.transfer(&[0])).await.contains("not a tar archive"));
 }

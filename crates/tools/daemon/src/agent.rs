@@ -98,7 +98,8 @@ pub fn merge(args: Args, mut config: AgentConfig) -> AgentConfig {
     config.pod_network = args.pod_network.or(config.pod_network);
     config.mtu = args.mtu.or(config.mtu);
     config.resolv_conf = args.resolv_conf.map(PathBuf::from).or(config.resolv_conf);
-    // An address and an interface exclude each other, so a flag for one overrides both keys.
+    // `node-address` and `node-interface` cannot be combined. So if either flag is given, both
+    // values from the config file are replaced.
     if args.node_address.is_some() || args.node_interface.is_some() {
         config.node_address = args.node_address;
         config.node_interface = args.node_interface;

@@ -33,7 +33,7 @@ const CONFIG_DIR: &str = "etc/kontiki";
 const RECORD_HEADER: &str =
     "# Written by Kontiki: this service belongs to a cluster, and its data is here.\n";
 
-/// Where an installed service had its data when it last ran as a part of a cluster.
+/// Records where an installed service kept its data when it last ran as a member of a cluster.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 struct Record {
@@ -109,8 +109,9 @@ impl DataDir {
     /// uses the directory.
     pub async fn wait_for_mounts(&self) -> Result<()> {
         let Err(error) = self.check_mounts() else { return Ok(()) };
-        // Print directly, because logging is not set up yet. The data directory decides which
-        // binary runs, and that binary sets up logging.
+        // Print directly, because logging is not set up yet. This process may still hand over to
+        // another Kontiki binary that the data directory names, and only the final binary sets up
+        // logging.
         kontiki_io::output::warn(&format!("waiting: {error:#}"));
         let policy = Policy::within(MOUNT_TIMEOUT, MOUNT_POLL_INTERVAL);
         retry(policy, |_| true, || async { self.check_mounts() }).await

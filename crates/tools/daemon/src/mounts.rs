@@ -27,8 +27,9 @@ pub(crate) fn at_boot(fstab: &Path) -> Result<Vec<PathBuf>> {
         }
         Err(error) => return Err(error).context(format!("cannot read {}", fstab.display())),
     };
-    // Unless the mount point is a link, only its parent is resolved, because entering a dead
-    // network share would hang.
+    // Resolve only the parent of a mount point, because accessing the mount point itself would hang
+    // if it is an unreachable network share. A mount point that is a symbolic link is resolved
+    // completely.
     let real = |point: PathBuf| match (point.parent(), point.file_name()) {
         (Some(parent), Some(name)) if point.read_link().is_err() => real_path(parent).join(name),
         _ => real_path(&point),

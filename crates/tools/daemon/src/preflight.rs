@@ -267,7 +267,8 @@ impl Findings {
         if !matches!(driver.as_str(), "cgroupfs" | "systemd") {
             self.add("cgroup-driver", driver, "must be cgroupfs or systemd");
         } else if config.runtime_kind().is_ok_and(|kind| kind == RuntimeKind::Docker) {
-            self.warnings.push("cgroup-driver has no effect: Docker reports its own".to_owned());
+            self.warnings
+                .push("cgroup-driver has no effect, because Docker chooses the driver".to_owned());
         }
     }
 

@@ -135,8 +135,10 @@ impl Installer<'_> {
         }
         let service = Service::start(machine, &replica).await?;
         if replica.config.initial_members.len() > 1 && !replica.has_joined {
-            self.progress
-                .note("the replica serves once all its initial-members run. Start the others now.");
+            self.progress.note(
+                "this replica starts serving once all replicas in initial-members are \
+                 running. Start the other replicas now.",
+            );
         }
         let probe = async || ready::replica(&replica.config).await;
         service.wait(&mut self.progress, self.timeout, probe).await?;
@@ -226,8 +228,8 @@ impl Installer<'_> {
         self.machine.systemd().run(&["daemon-reload"]).await?;
         if installed.starts_other_build {
             self.progress.note(&format!(
-                "the services run {}, which is another build than this one. To replace it, run \
-                 `kontiki upgrade`.",
+                "the services run {}, which is a different build from this program. To replace \
+                 the installed build, run `kontiki upgrade`.",
                 installed.program.display()
             ));
         }

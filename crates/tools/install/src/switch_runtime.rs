@@ -135,10 +135,10 @@ fn print_plan(name: &str, old: &RuntimeKind, new: &RuntimeKind) {
     }
     match (old, new) {
         (RuntimeKind::Docker, _) => {
-            println!("Log collectors then need their CRI parser on this node.")
+            println!("Log collectors on this node must then parse the CRI log format.")
         }
         (_, RuntimeKind::Docker) => {
-            println!("Log collectors then need their Docker parser on this node.")
+            println!("Log collectors on this node must then parse Docker's log format.")
         }
         _ => {}
     }
@@ -155,7 +155,7 @@ impl Switch<'_> {
 
     async fn carry_out(&mut self, old: Option<&RuntimeKind>, open: OpenRuntime) -> Result<()> {
         let client = self.node.connect().await;
-        let client = client.context("the cluster does not answer for this node")?;
+        let client = client.context("cannot connect to this node's cluster")?;
         let unfinished = self.begin(&client).await?;
         if let Some(old) = old {
             self.leave(&client, old, open).await?;

@@ -261,7 +261,7 @@ async fn given_admin(flags: &KubeconfigArgs, agent: &AgentConfig) -> Result<Opti
     }
     let admin = flags.load().await?;
     if !access::is_same_cluster(&admin, agent) {
-        bail!("the kubeconfig belongs to another cluster than this node");
+        bail!("the kubeconfig and this node belong to different clusters");
     }
     Ok(Some(admin))
 }

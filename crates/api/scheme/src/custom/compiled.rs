@@ -22,7 +22,8 @@ use crate::managed_fields::fieldset::FieldSet;
 /// The limit on the estimated memory of all compiled schemas. A single schema that exceeds the
 /// limit is still kept.
 const CAPACITY_BYTES: usize = 128 << 20;
-/// The estimated memory for a JSON object of a schema, in the structural and the merge schema.
+/// The estimated memory that each JSON object in a schema takes once it is compiled. This covers
+/// both the structural schema and the merge schema.
 const OBJECT_BYTES: usize = 512;
 /// Like `OBJECT_BYTES`, for any other JSON value. The text of a string is counted separately.
 const VALUE_BYTES: usize = 64;
@@ -78,8 +79,8 @@ impl Cache {
         self.lock().retain(|entry| !Arc::ptr_eq(entry, compiled));
     }
 
-    /// Removes the least recently used entries other than `kept`, until the rest fits. Returns
-    /// them, so that they are freed without the lock.
+    /// Removes the least recently used entries other than `kept`, until the rest fits. Returns the
+    /// removed entries, so that the caller can free them after the lock is released.
     fn evict(&self, kept: &Compiled) -> Vec<Arc<Compiled>> {
         let mut entries = self.lock();
         let mut evicted = Vec::new();
@@ -121,7 +122,8 @@ impl Compiled {
         }
     }
 
-    /// Checks an object against the schema, which compiles the patterns that it reaches.
+    /// Checks an object against the schema. A pattern is compiled when a check first needs it, so
+    /// this can grow the schema's size.
     pub(super) fn validate(&self, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         let validate = || validate_value(&self.structural, new, old, &mut { MAX_STEPS });
         let (errors, pattern_bytes) = pattern::measure(validate);
@@ -129,13 +131,14 @@ impl Compiled {
         errors
     }
 
-    /// The schema by which objects are merged and their fields are owned.
+    /// The schema that server-side apply uses to merge objects and to track the owners of fields.
     pub(super) fn merge(&self, kind: &str, name: &str) -> Arc<Schema> {
         let compile = || Arc::new(merge_schema::resource_schema(&self.structural, kind, name));
         Arc::clone(self.merge.get_or_init(compile))
     }
 
-    /// The fields that a status update resets: all top-level fields except for status and the type.
+    /// The fields that a status update resets: all top-level fields except for `status`,
+    /// `apiVersion` and `kind`.
     pub(crate) fn status_resets(&self) -> Arc<FieldSet> {
         Arc::clone(self.status_resets.get_or_init(|| {
             let paths: Vec<[&str; 1]> = self

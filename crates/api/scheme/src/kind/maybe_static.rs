@@ -3,7 +3,7 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// A reference that is static for a built-in kind, and counted for a custom kind. A custom kind may
+/// A `&'static` reference for a built-in kind, or an `Arc` for a custom kind. A custom kind may
 /// drop its compiled data to save memory, so hold the reference only while you use it.
 #[derive(Debug)]
 pub enum MaybeStatic<T: 'static> {

@@ -1,4 +1,5 @@
-//! Sends the requests of `kontiki_volume_copies::standby::protocol` through the nodes' tunnels.
+//! Sends the leader's requests about standby volumes to the nodes, through each node's tunnel.
+//! `kontiki_volume_copies::standby::protocol` defines the requests.
 
 use std::time::Duration;
 

@@ -3,8 +3,9 @@
 //!
 //! Monitoring charts such as kube-prometheus-stack find the scheduler, the controller manager and
 //! kube-proxy through headless Services in `kube-system` that select kubeadm's labels. They raise
-//! critical alerts if these Services have no endpoints. So the replicas are listed as the scheduler
-//! and the controller manager, and the agents as kube-proxy.
+//! critical alerts if these Services have no endpoints. So Kontiki lists its control-plane replicas
+//! as the endpoints of the scheduler and the controller manager, and its node agents as the
+//! endpoints of kube-proxy.
 
 use k8s_openapi::api::core::v1::{Node, ObjectReference, Service};
 use kontiki_apimachinery::version::runs_stock_kubelet;
@@ -14,8 +15,8 @@ use kontiki_queries::cluster_settings;
 use crate::framework::prelude::*;
 use crate::network::service_endpoints::{Port, selected_pods, selector};
 
-/// How often such a Service is reconciled. Polling is needed, because the controller watches
-/// neither the nodes nor the replicas' addresses for it.
+/// How often such a Service is reconciled. Polling is needed, because changes to the nodes and to
+/// the replicas' addresses do not trigger a reconciliation.
 pub const RESYNC_MS: u64 = 30_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]

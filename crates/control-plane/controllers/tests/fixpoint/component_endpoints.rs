@@ -1,4 +1,5 @@
-//! The endpoints of the Services by which monitoring charts look for Kubernetes' components.
+//! Tests the endpoints of the Services that monitoring charts create to find the scheduler, the
+//! controller manager and kube-proxy.
 
 use serde_json::{Value, json};
 
@@ -17,7 +18,8 @@ fn monitored_world() -> World {
     world
 }
 
-/// Creates a headless Service, and returns its targets, which must be the same in both APIs.
+/// Creates a headless Service, and returns its targets as `IP:PORT`. Asserts that the Endpoints
+/// object and the EndpointSlices list the same targets.
 fn targets(world: &mut World, name: &str, namespace: &str, selector: Value) -> Vec<String> {
     let spec = json!({"clusterIP": "None", "selector": selector,
         "ports": [{"name": "http-metrics", "port": 10259}]});

@@ -1,9 +1,10 @@
 //! Stores the files of images at the backup destination. Each blob is a file
-//! `images/KEY_ID/SERIES/NAMESPACE/HEX`, which holds one entry of an image transfer.
+//! `images/KEY_ID/SERIES/NAMESPACE/HEX`, which holds an image's config or one of its layers,
+//! compressed and encrypted.
 //!
-//! The series is a random name of one cluster's backups, and a cluster only writes and deletes
-//! below its own series. A restored cluster has the same key as the original, but it cannot delete
-//! files that the original's snapshots need.
+//! `SERIES` is a random name that each cluster chooses for its backups. A cluster only writes and
+//! deletes files in its own series. A restored cluster has the same key as the original cluster but
+//! a new series, so it cannot delete files that the original's snapshots need.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +17,8 @@ use ring::hmac;
 
 use super::encryption::{self, Damaged};
 
-/// The most series that are searched for an image. Each restore adds one.
+/// The maximum number of series that are searched for an image. Each restore of the cluster starts
+/// a new series.
 const MAX_SERIES: usize = 100;
 
 /// The backup destination, and the key that encrypts images there. It does not implement `Debug`,
@@ -35,9 +37,9 @@ impl Destination {
         Folder { destination: self.clone(), path }
     }
 
-    /// Streams blobs from the first series that has all of them, starting with `own_series`. The
-    /// image's record cannot say which series that is, because it may come from a snapshot that is
-    /// older than the upload.
+    /// Streams blobs from the first series that has all of them, starting with `own_series`. A
+    /// search is needed, because the image's record may have been restored from a snapshot that was
+    /// taken before the upload.
     pub(super) async fn read(
         &self,
         own_series: &str,

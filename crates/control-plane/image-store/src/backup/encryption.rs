@@ -17,7 +17,7 @@ const WORK_FACTOR: u8 = 2;
 const QUEUED_CHUNKS: usize = 4;
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Marks the error of a file that was read, but is not what was written.
+/// The error for a file that could be read, but whose content differs from what was written.
 #[derive(Debug, thiserror::Error)]
 #[error("the file is damaged")]
 pub(super) struct Damaged;
@@ -48,8 +48,8 @@ pub(super) fn decrypt(encrypted: Content, passphrase: SecretString) -> Content {
 }
 
 /// Passes a stream through a blocking function. The function runs on a thread that ends when the
-/// result is dropped. If the input fails, that error is reported first, before any error that the
-/// truncated input causes in the function.
+/// returned stream is dropped. If the input fails, that error is reported first, before any error
+/// that the truncated input causes in the function.
 fn filter(
     mut input: Content,
     work: impl FnOnce(Input, Writer) -> Result<()> + Send + 'static,

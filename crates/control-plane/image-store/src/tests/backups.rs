@@ -9,7 +9,8 @@ use crate::backup::{RETRY_DELAY, SCRUB_PERIOD, Uploader};
 use crate::record::hex_of;
 
 impl Fixture {
-    /// Sets up two images that share their first layer, and backs them up in the series `s`.
+    /// Sets up two images that share their first layer, and backs them up. The backup series, which
+    /// names this cluster's directory at the destination, is `s`.
     async fn with_backups() -> (Self, Uploader) {
         let it = Self::new(&["a", "b"]);
         let mut uploader = Uploader::default();

@@ -12,8 +12,8 @@ use serde_json::json;
 use super::CsiDrivers;
 use super::messages::Driver;
 
-/// How often a CSIDriver without `nodeAllocatableUpdatePeriodSeconds` is read, to see whether that
-/// field has been set.
+/// If a CSIDriver does not set `nodeAllocatableUpdatePeriodSeconds`, it is read again at this
+/// interval, in case the field is added later.
 const NO_UPDATE_PERIOD_S: u64 = 300;
 
 impl CsiDrivers {
@@ -69,14 +69,14 @@ impl CsiDrivers {
                     tracing::warn!(
                         %error,
                         driver = name,
-                        "failed to ask a CSI driver for its limit of volumes"
+                        "failed to get the volume limit from a CSI driver"
                     );
                     continue;
                 }
                 Err(_) => {
                     tracing::warn!(
                         driver = name,
-                        "timed out asking a CSI driver for its limit of volumes"
+                        "timed out getting the volume limit from a CSI driver"
                     );
                     continue;
                 }

@@ -1,8 +1,9 @@
 //! Unstages a CSI volume once no pod on this machine uses it.
 //!
-//! As with a kubelet, a failure does not keep the pod from ending. Instead, the volume's record is
-//! moved beside the staging directory. That record keeps the volume in use, and therefore attached,
-//! until a retry succeeds or another pod uses the volume.
+//! As with a kubelet, a failure does not keep the pod from ending. Instead, the file that describes
+//! the mounted volume (its record) is moved next to the staging directory. While that record
+//! exists, the volume counts as in use and stays attached. The record is removed when a retry
+//! succeeds or another pod uses the volume.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -35,7 +36,8 @@ impl CsiDrivers {
                 continue;
             }
             if self.all_records().iter().any(|(_, other)| other.is_of_same_volume(&record)) {
-                // The other pod's record takes over. If this one stays, the next retry removes it.
+                // Another pod now uses the volume and has its own record, so this record is no
+                // longer needed. If the removal fails, the next retry repeats it.
                 let _ = fs::remove_file(dir.join(RECORD_FILE));
                 continue;
             }

@@ -1,5 +1,6 @@
-//! Tracks which pods use a copy, and sets the fences in their network namespaces. A fence cuts a
-//! pod off from the network when the volume's lease expires.
+//! Tracks which pods use this node's copies of standby volumes, and fences those pods. A fence is a
+//! firewall rule in a pod's network namespace. It cuts the pod off from the network when this
+//! node's lease on the volume expires, so that another node can safely take over the volume.
 //!
 //! A pod's directory has one marker file for each copy that the pod uses. So an agent that starts
 //! without a control plane still knows the users of each copy.
@@ -122,7 +123,11 @@ impl NodeHost {
 
     async fn fence_pod(&self, uid: &str, handle: &str, deadline: Option<Deadline>) -> Result<()> {
         if self.node.pod_dir(uid).join(UNFENCEABLE).try_exists()? {
-            ensure!(deadline.is_none(), "the pod has hostNetwork or a RuntimeClass");
+            ensure!(
+                deadline.is_none(),
+                "the pod uses hostNetwork or a RuntimeClass, so firewall rules cannot cut it off \
+                 from the network"
+            );
             return Ok(());
         }
         let found = timeout(RUNTIME_TIMEOUT, self.namespaces(uid)).await;

@@ -1,5 +1,6 @@
-//! Handles the leader's requests, which `kontiki_volume_copies::standby::protocol` defines. Each
-//! method must run to its end, even if the leader stops waiting.
+//! Handles the leader's requests about this node's copies of standby volumes.
+//! `kontiki_volume_copies::standby::protocol` defines the requests. Each method must run to its
+//! end, even if the leader stops waiting.
 
 use anyhow::Result;
 use kontiki_standby_volumes::{ByteStream, btrfs};
@@ -41,12 +42,14 @@ impl StandbyVolumes {
         self.open(handle)?.receive(header, stream).await
     }
 
-    /// Deletes a former standby, unless it may have files that the volume lacks.
+    /// Deletes a copy that is no longer the volume's standby. The copy is kept if it may have data
+    /// that the volume lacks, which is the case if it is writable or has a snapshot newer than
+    /// `last_number`.
     pub async fn discard(&self, handle: &str, last_number: u64) -> Result<()> {
         if let Ok(false) = self.exists(handle) {
             return Ok(());
         }
-        // A copy that cannot be examined is kept as an orphan too.
+        // A copy that cannot be examined is kept too, because it may have such data.
         let keep = |error: anyhow::Error| {
             tracing::warn!(
                 handle,

@@ -20,7 +20,7 @@ use crate::oci::{Descriptor, DockerManifest, blob_path};
 use crate::{Error, MAX_CONFIG_BYTES, Result};
 
 const MAX_ENTRIES: usize = 1 << 16;
-/// The most manifests and indexes that are read.
+/// The maximum number of manifests and indexes that an archive may list.
 const MAX_MANIFESTS: usize = 1024;
 const MAX_LINK_DEPTH: usize = 8;
 
@@ -146,8 +146,8 @@ impl Entries {
         self.bytes(name)?.map(|json| decode(name, &json)).transpose()
     }
 
-    /// The images in `manifest.json` and in `index.json`. Those of `manifest.json` come first,
-    /// because they are for the engine's own platform.
+    /// The images in `manifest.json` and in `index.json`. The images of `manifest.json` come first,
+    /// because they are for the platform of the Docker Engine that wrote the archive.
     fn manifests(&self) -> Result<Vec<DockerManifest>> {
         let mut found: Vec<DockerManifest> = self.json("manifest.json")?.unwrap_or_default();
         let mut queue = VecDeque::from(["index.json".to_owned()]);

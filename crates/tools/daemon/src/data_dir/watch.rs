@@ -22,13 +22,14 @@ use crate::mounts;
 
 /// The interval at which the directory is checked while the mount table does not change.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval while an installed service founds or joins its cluster. It is short, so that the
-/// installation is recorded promptly.
+/// The interval while an installed service is still founding or joining its cluster. It is short,
+/// so that the location of the data is recorded soon after the service has joined.
 const JOIN_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 impl DataDir {
-    /// Creates the directory, and watches it for the life of the process. Once `joined_file` exists
-    /// in the directory, also records the installation beside the config file.
+    /// Creates the directory, and watches it for the life of the process. `joined_file` appears in
+    /// the directory once the service has joined a cluster. At that point, this also writes a file
+    /// beside the service's config that records where the data is.
     pub fn watch(self, joined_file: &'static str) -> Result<()> {
         files::create_private_dir(&self.path)?;
         let opened = File::open(&self.path)

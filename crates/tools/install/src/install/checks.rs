@@ -63,9 +63,9 @@ async fn check_same_generation(draft: &Draft<ServerConfig>) -> Result<()> {
     if found.is_some_and(|it| it != generation(&cluster_id)) {
         let dir = dir.display();
         bail!(
-            "this machine has a replica of cluster {cluster_id}, which a restore or recovery has \
-             separated from the cluster at {endpoint}. To join the cluster at that address, run \
-             `systemctl stop kontiki@server` and `mv {dir} {dir}.old`. Then run this command \
+            "this machine has a replica of cluster {cluster_id}. Since a restore or recovery, the \
+             cluster at {endpoint} is a separate cluster. To join the cluster at that address, \
+             run `systemctl stop kontiki@server` and `mv {dir} {dir}.old`. Then run this command \
              again."
         );
     }

@@ -199,8 +199,8 @@ fn check_same_cluster<T: RoleConfig>(machine: &Machine, config: &T, token: &Toke
         ),
     };
     bail!(
-        "this {role} belongs to another cluster than the token. To move the {role}, run `kontiki \
-         uninstall {role}` first.{after_rotation}"
+        "this {role} belongs to another cluster than the one that issued the token. To move the \
+         {role}, run `kontiki uninstall {role}` first.{after_rotation}"
     )
 }
 

@@ -78,9 +78,7 @@ impl Node {
         if self.leaves_cluster() && systemd.state(&unit).await?.pid.is_some() {
             progress.begin("pods");
             match self.connect().await {
-                None => {
-                    progress.end("not evicted, because the cluster does not answer for this node")
-                }
+                None => progress.end("not evicted, because this node's cluster cannot be reached"),
                 Some(client) => match drain(&client, name, timeout).await {
                     Ok(()) => progress.end("evicted"),
                     Err(error) if force => progress.end(&format!("not all evicted: {error:#}")),

@@ -165,8 +165,8 @@ impl Departure {
                 ))
             }
             Effect::Unknown => Some(
-                "no replica with a leader answers. The cluster may need this replica to regain its \
-                 quorum, or for `kontiki member recover`. Start enough replicas first"
+                "cannot reach any replica that has a leader. The cluster may need this replica to \
+                 regain its quorum, or for `kontiki member recover`. Start enough replicas first"
                     .to_owned(),
             ),
             _ => None,

@@ -43,7 +43,11 @@ impl JoinService {
             if is_admin && !is_current {
                 let user = &subject.name;
                 let peer = request.peer;
-                tracing::info!(user, ?peer, "an administrator has moved to the new CA");
+                tracing::info!(
+                    user,
+                    ?peer,
+                    "issued an administrator a certificate from the new CA"
+                );
             }
             return Ok(identity);
         }

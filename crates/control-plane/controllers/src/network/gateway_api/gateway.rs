@@ -226,7 +226,7 @@ impl<'a> Statuses<'a> {
             GatewayAddresses::Shared | GatewayAddresses::Own(_) => None,
         };
         let programmed = match failure {
-            None => ("Programmed", true, "Programmed", "The proxies serve its listeners"),
+            None => ("Programmed", true, "Programmed", "The nodes' proxies serve the listeners"),
             Some((_, cause)) if is_accepted && is_set => ("Programmed", false, "Pending", cause),
             Some((reason, cause)) => ("Programmed", false, reason, cause),
         };

@@ -1,6 +1,6 @@
-//! The ConfigMap in which the allocator remembers which object has had which address. If an
-//! administrator removes addresses from the pool by mistake and restores them, each object gets its
-//! old address back.
+//! The ConfigMap in which the allocator of load balancer addresses remembers which Service or
+//! Gateway has had which address. If an administrator removes addresses from the pool by mistake
+//! and restores them, each object gets its old address back.
 //!
 //! The ConfigMap also lists the objects that were refused an address, for the cluster's health
 //! checks. Nodes do not receive it.
@@ -24,12 +24,13 @@ use super::{LOAD_BALANCER, TYPE};
 use crate::framework::prelude::*;
 
 const OWNERS_FIELD: &str = "owners.json";
-/// The maximum number of remembered addresses, which is twice the number that can be in use.
-/// Together with `MAX_REFUSALS` refusals, they fit into a ConfigMap.
+/// The maximum number of remembered addresses, which is twice the number that can be in use. This
+/// many addresses and `MAX_REFUSALS` refusals fit into one ConfigMap.
 const MAX_OWNERS: usize = 8192;
 const MAX_REFUSALS: usize = 256;
-/// For this long after losing an address, an object gives up its replacement to get the old address
-/// back. After that, clients are more likely to know the replacement.
+/// How long an object can still get back an address that it has lost. Within this time, the object
+/// gives up its new address if the old address becomes available. Later it keeps the new address,
+/// which clients probably use by then.
 const RETURN_MS: u64 = 3_600_000;
 
 /// The UID of the object that owns an address, and the time at which the object lost the address,
@@ -54,7 +55,8 @@ impl Owner {
 }
 
 impl Allocations {
-    /// Reads the owners that still exist. A damaged record counts as empty.
+    /// Reads the ConfigMap, and drops the owners that have been deleted. A damaged ConfigMap counts
+    /// as empty.
     pub(super) fn read(snapshot: &Snapshot) -> Self {
         let stored = snapshot.get(&allocations_key()).map(|it| it.value()).unwrap_or_default();
         let mut owners: BTreeMap<IpAddr, Owner> =
@@ -67,7 +69,8 @@ impl Allocations {
         Self { owners, refusals: Vec::new() }
     }
 
-    /// Fills in `former` and `lost_lately` of each request.
+    /// Tells each request which addresses its object has had (`former`), and which of them it has
+    /// lost within `RETURN_MS` (`lost_lately`).
     pub(super) fn recall(&self, requests: &mut [&mut Request], now_ms: u64) {
         let mut by_uid = BTreeMap::<&str, Vec<_>>::new();
         for (address, owner) in &self.owners {
@@ -100,8 +103,8 @@ impl Allocations {
         let mut owners = BTreeMap::new();
         for (address, Owner(uid, lost_ms)) in &self.owners {
             let lost_ms = match served.get(&(uid.as_str(), address.is_ipv6())) {
-                // The address was available, but the owner has another one. So the owner no longer
-                // wants it.
+                // This address is in the pool, but its owner was assigned a different address. The
+                // owner evidently no longer wants this address, so forget it.
                 Some(_) if pool.is_exclusive(*address) => continue,
                 // The owner has returned to its original address. This address was a temporary
                 // replacement, so it must not count as recently lost.
@@ -111,8 +114,9 @@ impl Allocations {
             owners.insert(*address, Owner(uid.clone(), Some(lost_ms)));
         }
         for (address, request) in assigned {
-            // The time of the loss is kept until the status shows the address again, because the
-            // write of the status may fail.
+            // When an object gets a lost address back, keep the time of the loss until the object's
+            // status shows the address. If the status update fails, the next reconciliation must
+            // still prefer this address.
             let is_returning =
                 request.lost_lately.contains(&address) && !request.current.contains(&address);
             let lost_ms =
@@ -136,7 +140,7 @@ impl Allocations {
         }
     }
 
-    /// Stores the record, or deletes the ConfigMap if there is nothing to record.
+    /// Writes the ConfigMap, or deletes it if there is nothing to record.
     pub(super) fn write(mut self, snapshot: &Snapshot, plan: &mut Plan) {
         self.refusals.truncate(MAX_REFUSALS);
         let data = (!self.owners.is_empty() || !self.refusals.is_empty()).then(|| {

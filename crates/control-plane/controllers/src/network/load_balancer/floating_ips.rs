@@ -1,9 +1,11 @@
-//! Chooses the node that holds each floating IP. That node runs its hook, which tells the hosting
-//! provider to route the address to the node. Nodes cannot elect the holder as they do for other
-//! addresses, because providers drop the broadcasts that the election needs.
+//! Chooses the node that serves each floating IP, called its holder. The holder runs a program that
+//! the administrator has configured (the hook), which tells the hosting provider to route the
+//! address to that node. Nodes cannot elect the holder as they do for other addresses, because
+//! providers drop the broadcasts that the election needs.
 //!
-//! Each move breaks connections, so a holder stays unless another node is strictly better. It also
-//! stays if no other node can take over.
+//! Moving an address breaks its connections, so it only moves to a node that is strictly better
+//! than the holder. If no other node can take over, the address stays even on a holder that has
+//! failed.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +35,8 @@ struct Penalty {
     is_cordoned: bool,
 }
 
-/// Fills in the `floating_ips` of a record whose addresses are complete.
+/// Chooses the holders, and stores them in `record.floating_ips`. `record.addresses` must already
+/// be filled in.
 pub(super) fn choose_holders(view: &View<'_>, old: &Record, record: &mut Record, plan: &mut Plan) {
     let settings = cluster_settings(view.snapshot);
     if settings.floating_ips.is_empty() {
@@ -49,7 +52,11 @@ pub(super) fn choose_holders(view: &View<'_>, old: &Record, record: &mut Record,
         let holder = nodes.iter().find(|node| Some(node.name()) == last);
         let successor = successor(view, &nodes, holder, entry, plan);
         if let Some(node) = successor {
-            plan.event(node, "FloatingIPAssigned", format!("The node was chosen for {address}"));
+            plan.event(
+                node,
+                "FloatingIPAssigned",
+                format!("The node was chosen for the floating IP {address}"),
+            );
         }
         record.floating_ips.insert(address, successor.or(holder).map(|it| it.name().to_owned()));
     }
@@ -105,8 +112,8 @@ fn nodes_with_endpoints(view: &View<'_>, entry: &Entry) -> Option<BTreeSet<Strin
         return None;
     }
     let (namespace, name) = entry.service.as_ref()?;
-    // The record only names Services that could be decoded, and undecodable Services that keep
-    // their old entry.
+    // A decoding error can be ignored here. It only occurs for a Service whose entry was carried
+    // over unchanged from the previous record.
     let service = view.get::<Service>(namespace, name).ok()??;
     Some(serving_nodes(view, &service))
 }

@@ -19,9 +19,9 @@ use crate::framework::nodes::changes_reachability;
 use crate::framework::prelude::*;
 use crate::storage::csi::{Call, Driver};
 
-/// The minimum time for which volumes wait after a restore. It lets nodes connect that the restored
-/// state does not list as ready. An agent pauses for up to ten seconds between its attempts to
-/// connect.
+/// After a restore, local volumes cannot be mounted until the nodes have reported their choices.
+/// The wait lasts at least this long, so that nodes can connect even if the restored state does not
+/// list them as ready. An agent pauses for up to ten seconds between its attempts to connect.
 const MIN_WAIT_MS: u64 = 15_000;
 /// The maximum time for which volumes wait for a connected node that does not report its choices.
 const MAX_WAIT_MS: u64 = 120_000;
@@ -30,7 +30,7 @@ const POLL_MS: u64 = 1_000;
 const INVALID_ARGUMENT: u64 = 3;
 
 /// Sends a volume's choice to the nodes that have a copy. After a restore, also marks the volume as
-/// checked once the nodes have reported.
+/// checked once the nodes have reported their choices. Pods can then mount the volume again.
 pub struct VolumeCopies;
 
 impl Controller for VolumeCopies {
@@ -64,7 +64,7 @@ impl Controller for VolumeCopies {
             if view.get::<Node>("", node)?.is_some_and(|node| has_connected_agent(&node)) {
                 let cache_key = format!("{}/{node}", volume.uid());
                 let request = json!(choice);
-                // A failed call is repeated.
+                // The result is ignored, because a failed call is retried automatically.
                 let driver = Driver::new(view, LOCAL_PATH);
                 driver.call(&mut plan, node, RECORD_CHOICE, &cache_key, &request);
             }
@@ -102,7 +102,7 @@ impl Controller for VolumeCopyReports {
         let driver = Driver::new(view, LOCAL_PATH);
         let response = driver.call(&mut plan, node.name(), LIST_CHOICES, node.uid(), &json!({}));
         let choices: Vec<Choice> = match response {
-            // A hollow node returns no list.
+            // A simulated (hollow) node responds without a list of choices.
             Call::Done(body) => {
                 kontiki_base::json::from_value(&body["choices"]).unwrap_or_default()
             }

@@ -61,7 +61,9 @@ pub fn allocate(
         Some((node, Call::Failed { code, message })) => {
             let message = format!("node {node} cannot create the volume: {message}");
             plan.warn(claim, "ProvisioningFailed", message);
-            // Without a response, the node may have created the file system, so it is asked again.
+            // Let the scheduler choose another node only if this node has refused, or runs a stock
+            // kubelet. If the call got no response, the node may have created the file system, so
+            // the same node is asked again.
             let is_kubelet = view
                 .get::<Node>("", node)
                 .is_ok_and(|it| it.is_some_and(|it| runs_stock_kubelet(&it)));

@@ -12,8 +12,9 @@ use crate::world::World;
 
 const ADDRESS: &str = "203.0.113.7";
 
-/// A world with an Ingress at the floating IP. `hooks` are the nodes that have a hook, in the order
-/// in which they got it.
+/// A world with an Ingress at the floating IP. `hooks` names the nodes that have a floating IP
+/// hook, which is the program that routes the address to a node. The nodes report their hooks in
+/// this order.
 fn with_hooks(hooks: &[&str]) -> World {
     let mut world = world();
     create_settings(&mut world, json!({"floating-ips": ADDRESS}));
