@@ -4,7 +4,8 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
-/// The path is relative, so that clones which share a target directory can share this build.
+/// The path is relative, so that several checkouts with a shared target directory can reuse the
+/// output of this script.
 const DOCS: &str = "../../../docs";
 
 /// The directories of `docs/` that are written for users, in the order in which they are listed.
@@ -28,7 +29,7 @@ fn add_chapter(chapter: &str, table: &mut String) -> io::Result<()> {
     let mut names = Vec::new();
     for entry in fs::read_dir(&directory)? {
         let file_name = entry?.file_name().to_string_lossy().into_owned();
-        // Editors leave hidden files behind.
+        // Skip hidden files, such as the temporary files of editors.
         if let Some(name) = file_name.strip_suffix(".md")
             && !name.starts_with('.')
         {
@@ -37,7 +38,8 @@ fn add_chapter(chapter: &str, table: &mut String) -> io::Result<()> {
     }
     names.sort();
     for name in names {
-        // `include_str!` would need an absolute path, and no other clone could use the build.
+        // Embed the text as a literal. `include_str!` would need an absolute path, which would tie
+        // the generated file to this checkout.
         let markdown = fs::read_to_string(directory.join(format!("{name}.md")))?;
         let Some(title) = markdown.lines().find_map(|line| line.strip_prefix("# ")) else {
             return Err(io::Error::other(format!("{name}.md has no title")));

@@ -1,5 +1,8 @@
-//! The records about addresses that nodes and the address allocator write into API objects. The
-//! health check `addresses` reads them.
+//! Status records about the address pool: the IP addresses that the cluster assigns to Services,
+//! Gateways and Ingresses. A node *holds* such an address while it receives the traffic for it.
+//!
+//! Nodes and the address allocator write these records into API objects, and the health check
+//! `addresses` reads them.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -11,14 +14,14 @@ use crate::ObjectRef;
 /// The type of the node condition whose message is a [`HeldAddresses`]. A node only has this
 /// condition while addresses of the pool are in use.
 pub const HELD_ADDRESSES_CONDITION: &str = "kontiki.io/AddressesHeld";
-/// The name of a ConfigMap in `kube-system`. It holds those records of the allocator that nodes do
-/// not need.
+/// The name of a ConfigMap in `kube-system`. The allocator stores the records there that nodes do
+/// not need to read.
 pub const ALLOCATIONS: &str = "kontiki-pool-allocations";
 /// The entry of [`ALLOCATIONS`] that lists [`Refusal`]s, as JSON.
 pub const REFUSALS_FIELD: &str = "refusals.json";
 
-/// The labels of the three lists in the condition's message. They must not change, because replicas
-/// of other releases parse them.
+/// The labels of the three lists in the condition's message. They must not change, because control
+/// plane replicas of other releases parse them.
 const LABELS: [&str; 3] = ["held", "no other node heard", "default route lost"];
 
 /// What one node reports about the addresses of the pool.
@@ -26,7 +29,8 @@ const LABELS: [&str; 3] = ["held", "no other node heard", "default route lost"];
 #[serde(default, rename_all = "camelCase")]
 pub struct HeldAddresses {
     pub held: BTreeSet<IpAddr>,
-    /// The held addresses on whose link the node hears no other machine of the cluster.
+    /// The subset of `held` for which the node receives no packets from any other machine of the
+    /// cluster on the address's network link.
     pub unheard: BTreeSet<IpAddr>,
     /// The addresses that the node held when it lost its default route. The list is emptied when
     /// the route is back.
@@ -58,10 +62,10 @@ impl HeldAddresses {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Refusal {
-    /// The refused object. [`ObjectRef::cluster`] stands for all Ingresses.
+    /// The refused object. It is [`ObjectRef::cluster`] if the refusal applies to all Ingresses.
     pub object: ObjectRef,
     pub cause: String,
-    /// Whether the object is served at other addresses.
+    /// Whether the object is still reachable at other addresses.
     pub is_served: bool,
 }
 

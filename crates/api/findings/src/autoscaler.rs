@@ -33,7 +33,7 @@ pub struct Related<'a> {
     pub target: Lookup<&'a PodSpec>,
     /// All autoscalers in the same namespace.
     pub autoscalers: &'a [&'a HorizontalPodAutoscaler],
-    /// Whether an API group is served.
+    /// Returns whether the cluster serves an API group.
     pub is_served: &'a dyn Fn(&str) -> bool,
 }
 
@@ -41,8 +41,8 @@ pub struct Related<'a> {
 /// has the reason [`AUTOSCALER_FAILING`].
 pub fn causes(autoscaler: &HorizontalPodAutoscaler, related: &Related<'_>) -> Vec<Cause> {
     let spec = &autoscaler.spec;
-    // If the controller gets the metrics, do not examine them. The template may lack requests that
-    // a LimitRange adds to the pods.
+    // Only look for problems with the metrics if the controller fails to get them. Otherwise we
+    // could report a missing resource request that a LimitRange in fact adds to the pods.
     let metrics: &[MetricSpec] = if is_active(autoscaler) { &[] } else { spec.metrics.or_empty() };
     let mut causes = Vec::new();
     match related.target {
@@ -71,7 +71,7 @@ pub fn causes(autoscaler: &HorizontalPodAutoscaler, related: &Related<'_>) -> Ve
     causes
 }
 
-/// Whether the controller gets the autoscaler's metrics.
+/// Whether the autoscaling controller is able to fetch this autoscaler's metrics.
 pub fn is_active(autoscaler: &HorizontalPodAutoscaler) -> bool {
     conditions(autoscaler).any(|it| it.type_ == "ScalingActive" && it.status == "True")
 }
@@ -122,7 +122,7 @@ fn missing_api(metric: &MetricSpec, is_served: &dyn Fn(&str) -> bool) -> Option<
         _ => ("metrics.k8s.io", "See `kubectl get apiservices`."),
     };
     let summary = format!(
-        "The autoscaler's {} metric needs the API {group}, which serves nothing.",
+        "The autoscaler's {} metric needs the API {group}, which is not available.",
         metric.type_
     );
     (!is_served(group)).then(|| failure(summary).remedy(remedy))

@@ -1,5 +1,5 @@
 //! A [`Cause`] explains one way in which an object does not work. `kontiki explain` prints causes,
-//! and the leader's checks turn them into findings.
+//! and the health checks turn them into [`Finding`](crate::Finding)s.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kontiki_apimachinery::accessors::unix_ms;
@@ -29,7 +29,7 @@ impl<T> Lookup<T> {
     }
 }
 
-/// The run of a container whose log shows a cause.
+/// Says which log shows a cause: that of a container's current run, or of its previous run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogSource {
     pub container: String,
@@ -51,13 +51,14 @@ pub struct Cause {
     /// `None` for a cause that only `kontiki explain` shows, and that never becomes a finding.
     #[serde(skip)]
     pub reason: Option<&'static Reason>,
-    /// When the state began; 0 if the objects do not say.
+    /// When the problem began, or 0 if that is unknown.
     #[serde(skip)]
     pub since_ms: u64,
-    /// How long the object's own spec allows the state to last, as with `initialDelaySeconds`.
+    /// How long this state is normal according to the object's spec. For example, a container is
+    /// not expected to be ready during its `initialDelaySeconds`.
     #[serde(skip)]
     pub allowance_ms: u64,
-    /// A shell command that ends the state.
+    /// A shell command that fixes the problem.
     #[serde(skip)]
     pub command: Option<String>,
     #[serde(skip)]
@@ -99,7 +100,7 @@ impl Cause {
         self
     }
 
-    /// Adds a detail that a container may have written. [`Self::text`] leaves it out.
+    /// Adds a detail that may contain a container's output. [`Self::text`] leaves this detail out.
     pub(crate) fn output(self, output: &str) -> Self {
         let output_index = (!output.trim().is_empty()).then_some(self.details.len());
         Self { output_index, ..self.detail(output) }
@@ -111,7 +112,7 @@ impl Cause {
     }
 
     /// Sets the remedy to "Run `COMMAND`" followed by `rest`. The command is made of `words`, and
-    /// must end the problem.
+    /// must fix the problem.
     pub fn remedy_command(self, words: &[&str], rest: &str) -> Self {
         // Only a NUL byte cannot be quoted, and no valid name has one.
         let Ok(command) = shlex::try_join(words.iter().copied()) else {
@@ -125,8 +126,8 @@ impl Cause {
         Self { since_ms: unix_ms(time).unwrap_or(0), ..self }
     }
 
-    /// The summary and the details as one line for a finding. Findings leave the cluster in
-    /// notifications, so this omits what a container wrote.
+    /// The summary and the details as one line for a finding. A container's output is omitted,
+    /// because it may contain secrets and findings are sent to outside services.
     pub fn text(&self) -> String {
         let details = self.details.iter().enumerate();
         let details = details.filter(|(index, _)| Some(*index) != self.output_index);

@@ -1,4 +1,4 @@
-//! Why a PersistentVolumeClaim has no volume.
+//! Finds out why a PersistentVolumeClaim has no volume.
 
 use k8s_openapi::api::core::v1::{Event, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -41,7 +41,8 @@ pub fn cause(
     let volume = claim_volume_name(claim);
     if claim.metadata.deletion_timestamp.is_some() {
         let finalizers = claim.metadata.finalizers.or_empty().join(", ");
-        let summary = format!("Claim {name} is being deleted, and waits for: {finalizers}");
+        let summary =
+            format!("Claim {name} is being deleted, and waits for finalizers: {finalizers}");
         return Some(Cause::of(CLAIM_PENDING, summary).remedy(format!(
             "Delete the pods that use the claim. `kubectl describe pvc -n {namespace} {name}` \
              lists them."

@@ -31,8 +31,8 @@ reasons! {
         severity_note: "error if no pod of a workload serves",
         hold: Duration::from_mins(1),
         page: "guides/explain",
-        meaning: "A container has ended twice, after a run of up to 2 min, or more often, after a \
-                  run of up to 10 min.",
+        meaning: "A container keeps exiting. It has exited twice and its last run took at most \
+                  2 min, or it has exited more often and its last run took at most 10 min.",
     }
 
     pub OUT_OF_MEMORY {
@@ -42,11 +42,12 @@ reasons! {
         severity_note: "error if no pod of a workload serves",
         hold: Duration::from_mins(1),
         page: "guides/explain",
-        meaning: "A container is in such a crash loop, and its last run was killed for lack of \
+        meaning: "A container is in a crash loop, and its last run was killed for lack of \
                   memory.",
     }
 
-    /// The hold is longer than the time for which a single restart is shown.
+    /// `hold` is the delay before a notification is sent. After a single restart, this finding ends
+    /// before the delay is over, so nobody is notified.
     pub CONTAINER_FAILED {
         name: "ContainerFailed",
         checks: [WORKLOADS, JOBS, PODS],
@@ -108,14 +109,14 @@ const SHORT_RUN_MS: u64 = 120_000;
 /// Three or more failures are a crash loop if the last run was no longer than this. A node also
 /// resets its restart back-off after a run of this length.
 const MAX_LOOP_RUN_MS: u64 = 600_000;
-/// The runs of one crash loop may differ in length by at least this much.
+/// The minimum tolerance when we predict the length of a container's run from its previous run.
 const RUN_MARGIN_MS: u64 = 10_000;
-/// The upper limit for the start time that a container's probes can allow.
+/// The upper limit for the startup time that is computed from a container's probe settings.
 const MAX_ALLOWANCE_S: u64 = 24 * 3600;
 
 /// A container with its spec, status and events.
 struct Container<'a> {
-    /// Such as `Init container migrate`.
+    /// How messages refer to the container, such as `Init container migrate`.
     title: String,
     is_init: bool,
     pod: &'a Pod,
@@ -210,8 +211,8 @@ fn next_exit_by_ms(pod: &Pod, status: &ContainerStatus) -> Option<u64> {
 
 /// Returns the exit of a container's previous run, unless that run ended together with its sandbox.
 ///
-/// This happens in a reboot or in `kontiki stop`. If the container is running again in a new
-/// sandbox, the old exit says nothing about its health.
+/// A sandbox ends with all its containers when the machine reboots, or on `kontiki stop`. If the
+/// container is running again in a new sandbox, the old exit says nothing about its health.
 fn last_own_exit<'a>(
     pod: &Pod,
     status: &'a ContainerStatus,
@@ -219,8 +220,8 @@ fn last_own_exit<'a>(
     let exit = last_terminated(status)?;
     let sandbox = pod_condition(pod, "PodReadyToStartContainers").filter(|it| it.status == "True");
     let sandbox_ms = unix_ms(sandbox.and_then(|it| it.last_transition_time.as_ref()));
-    // Timestamps have whole seconds. A run that began in the same second as the sandbox may
-    // therefore belong to that sandbox.
+    // Timestamps have a resolution of one second. A run that began in the same second as the
+    // sandbox may therefore belong to that sandbox.
     let has_ended_with_node = unix_ms(exit.started_at.as_ref()) < sandbox_ms
         && unix_ms(exit.finished_at.as_ref()) <= sandbox_ms
         && running(status).is_some()
@@ -463,12 +464,13 @@ impl Container<'_> {
         let ready = pod_condition(self.pod, "Ready");
         let unready_ms = unix_ms(ready.and_then(|it| it.last_transition_time.as_ref()));
         cause.since_ms = started_ms.max(unready_ms.unwrap_or(0));
-        // The probes only allow extra time for the start. That time does not apply if the container
-        // has already been ready.
+        // The delays in the probe settings only excuse a container that is still starting. They do
+        // not apply if the container has already been ready.
         if cause.since_ms <= started_ms + RUN_MARGIN_MS {
             cause.allowance_ms = self.start_allowance_ms();
         }
-        // Events expire, so the reason does not depend on them.
+        // Choose the reason by the elapsed time and not by the probe's Events, because Events
+        // expire.
         let is_overdue = self.now_ms >= cause.since_ms + cause.allowance_ms;
         cause.reason = Some(if is_overdue && !is_unfinished { NOT_READY } else { STARTING });
         cause.log_source =
@@ -476,7 +478,7 @@ impl Container<'_> {
         cause
     }
 
-    /// How long the probes let the container take to become ready.
+    /// How long the container may take to become ready, according to its probe settings.
     fn start_allowance_ms(&self) -> u64 {
         let number = |field: Option<i32>, default| field.map_or(default, |it| it.max(0) as u64);
         let delay_s = |probe: &Probe| number(probe.initial_delay_seconds, 0);
@@ -504,7 +506,7 @@ impl Container<'_> {
             _ => format!("Fix what the probe checks, or correct `{kind}Probe`."),
         };
         let cause = Cause::new(summary).remedy(remedy);
-        // The event of a probe that runs a command quotes its output.
+        // The Event of an exec probe quotes the command's output, which must stay out of findings.
         if probe.and_then(probed_port).is_some() {
             cause.detail(message)
         } else {

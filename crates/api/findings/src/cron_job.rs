@@ -1,4 +1,5 @@
-//! Why a Job has failed, and why a CronJob does not run. The caller evaluates the schedule.
+//! Finds out why a Job has failed, and why a CronJob does not run. This module does not parse cron
+//! schedules: the caller passes in the time at which a run was [`Due`].
 
 use std::time::Duration;
 
@@ -20,8 +21,8 @@ reasons! {
         severity: Error,
         hold: Duration::ZERO,
         page: "guides/explain#pods-that-are-gone",
-        meaning: "A Job has failed, or the last finished Job of a CronJob. The finding ends when \
-                  that Job is deleted, or when a later run succeeds.",
+        meaning: "A Job has failed. For a CronJob, only the last finished Job counts. The finding \
+                  ends when that Job is deleted, or when a later run succeeds.",
     }
 
     pub SCHEDULE_MISSED {
@@ -50,7 +51,7 @@ const TOLERANCE_MS: u64 = 30_000;
 /// The earliest scheduled time for which a CronJob has not created a Job.
 pub struct Due {
     pub at_ms: u64,
-    /// Formatted in the time zone of the schedule.
+    /// The same time as text, in the time zone of the schedule.
     pub text: String,
 }
 
@@ -62,7 +63,7 @@ pub fn invalid_schedule(error: &str) -> Cause {
 pub fn never_due(cron_job: &CronJob) -> Cause {
     let summary = format!("The CronJob's schedule {:?} is never due.", cron_job.spec.schedule);
     Cause::of(SCHEDULE_INVALID, summary)
-        .remedy("Correct the day of the month, which is the third field, or the month.")
+        .remedy("Correct the day of the month (third field) or the month (fourth field).")
 }
 
 /// The time of the last run, or else of the CronJob's creation.
@@ -71,8 +72,9 @@ pub fn last_scheduled_ms(cron_job: &CronJob) -> Option<u64> {
     unix_ms(last.or(cron_job.metadata.creation_timestamp.as_ref()))
 }
 
-/// Returns the time after which the next run is [`Due`]. `changed_ms` is when the schedule last
-/// changed, because the controller does not catch up on runs from before that.
+/// Returns the time from which to search the schedule for the next [`Due`] run. This is the time of
+/// the last run, or `changed_ms` if that is later. `changed_ms` is when the schedule was last
+/// edited. The controller does not catch up on runs from before an edit.
 pub fn unscheduled_since_ms(cron_job: &CronJob, changed_ms: Option<u64>) -> Option<u64> {
     last_scheduled_ms(cron_job).max(changed_ms)
 }
@@ -85,7 +87,7 @@ pub fn failed_job(job: &Job, subject: &str) -> Option<Cause> {
     Some(cause.since(failure.last_transition_time.as_ref()))
 }
 
-/// The CronJob's last finished Job, if it has failed. `jobs` are sorted by their creation.
+/// The CronJob's last finished Job, if it has failed. `jobs` must be sorted by creation time.
 pub fn failed_run<'a>(cron_job: &CronJob, jobs: &[&'a Job]) -> Option<(&'a Job, Cause)> {
     // Only look at finished Jobs. A Job that has just started would hide the failure of the
     // previous Job.
@@ -97,7 +99,8 @@ pub fn failed_run<'a>(cron_job: &CronJob, jobs: &[&'a Job]) -> Option<(&'a Job, 
     (!is_superseded).then_some((job, cause))
 }
 
-/// Why a run that was due has not been started. `jobs` is `None` if they cannot be listed.
+/// Why a run that was due has not been started. `jobs` is `None` if the CronJob's Jobs cannot be
+/// listed.
 pub fn missed_run(
     cron_job: &CronJob,
     due: &Due,

@@ -1,4 +1,5 @@
-//! A [`Finding`] describes one problem of one object.
+//! A [`Finding`] describes one problem of one object, as found by the health checks that the leader
+//! of the control plane runs.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Reason, ReasonName};
 
 /// The name of a health check, such as `nodes`. It is text instead of an enum, so that a client can
-/// show the checks of a newer replica.
+/// show checks that only a newer server knows.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Check(Cow<'static, str>);
@@ -17,12 +18,13 @@ pub struct Check(Cow<'static, str>);
 impl Check {
     pub const ADDRESSES: Self = Self::new("addresses");
     pub const BACKUPS: Self = Self::new("backups");
-    /// The cluster's own certificates. The certificates of sites belong to [`Self::HTTPS`].
+    /// The cluster's own certificates. The certificates of users' websites are checked by
+    /// [`Self::HTTPS`].
     pub const CERTIFICATES: Self = Self::new("certificates");
     pub const DISK: Self = Self::new("disk");
     pub const HTTPS: Self = Self::new("https");
-    /// The images that the cluster keeps. A pod that cannot pull an image is reported with its
-    /// workload instead.
+    /// The images that are stored in the cluster itself. A pod that cannot pull an image is
+    /// reported with its workload instead.
     pub const IMAGES: Self = Self::new("images");
     pub const JOBS: Self = Self::new("jobs");
     pub const NODES: Self = Self::new("nodes");
@@ -49,9 +51,9 @@ impl Check {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// Everything still works, but with less reserve, or not for long.
+    /// Everything still works, but with less redundancy or spare capacity, or it will fail soon.
     Warning,
-    /// A site or a part of the cluster is down, or data is at risk.
+    /// A website or a part of the cluster is down, or data is at risk.
     Error,
 }
 
@@ -60,7 +62,7 @@ pub enum Severity {
 #[serde(default)]
 pub struct ObjectRef {
     /// The plural name of the resource with its API group, such as `deployments.apps`. It is empty
-    /// for a replica and for the cluster, because they are not API objects.
+    /// for a control plane replica and for the cluster, because they are not API objects.
     pub resource: String,
     pub kind: String,
     pub namespace: String,
@@ -98,7 +100,8 @@ impl fmt::Display for ObjectRef {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Remedy {
-    /// What to do, in sentences that stand alone. They quote `command`, if there is one.
+    /// What to do, in full sentences. The text includes `command`, if there is one, so it can be
+    /// shown on its own.
     pub text: String,
     /// A shell command that resolves the finding. It can be run as it is, and has no placeholders.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -112,18 +115,19 @@ pub struct Finding {
     pub object: ObjectRef,
     pub reason: ReasonName,
     pub severity: Severity,
-    /// When the problem began. A check that does not know leaves it 0, and the leader fills in when
-    /// it first saw the finding.
+    /// When the problem began. A check sets this to 0 if it does not know the time. The leader then
+    /// fills in the time at which it first saw the finding.
     pub since_unix_ms: u64,
     /// What is wrong and why, in sentences that name the object. They never quote a Secret or a
     /// container's output.
     pub cause: String,
     pub remedy: Remedy,
-    /// The page of the manual that helps; see [`Reason::page`]. Older replicas send no page.
+    /// The page of the manual that explains the problem. See [`Reason::page`]. Older replicas send
+    /// no page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub page: Option<String>,
-    /// How long after `since_unix_ms` the finding is sent. The delay avoids notifications about
-    /// problems that resolve themselves.
+    /// The hold time: how long after `since_unix_ms` a notification is sent. The delay avoids
+    /// notifications about problems that resolve themselves.
     #[serde(default)]
     pub hold_seconds: u64,
     /// The object whose finding explains this finding, such as the node of a pod. This finding is
@@ -171,7 +175,7 @@ impl Finding {
         format!("{}:{}", self.check.as_str(), self.object)
     }
 
-    /// For a reason that several checks raise.
+    /// Overrides the default check. This is needed if several checks report the same reason.
     pub fn with_check(self, check: Check) -> Self {
         Self { check, ..self }
     }

@@ -1,13 +1,14 @@
-//! Findings describe what is wrong with a cluster. The leader keeps a list of them, which commands,
-//! the dashboard, metrics and notifications show.
+//! Findings describe what is wrong with a cluster. The leader of the control plane runs health
+//! checks and keeps a list of their findings. Commands, the dashboard, metrics and notifications
+//! all show that list.
 //!
 //! The types are the body of `GET /findings`, so fields may be added but not renamed or removed.
 //!
-//! The modules for kinds of objects hold the reasoning that the leader's checks share with `kontiki
-//! explain`. They take an object and the related objects that the caller has read, and return
-//! [`Cause`]s. Each of these modules declares the [`Reason`]s of its causes.
+//! Modules such as [`pod`] and [`node`] diagnose one kind of object, for both the health checks and
+//! `kontiki explain`. Their functions take an object and the related objects that the caller has
+//! read, and return [`Cause`]s. Each of these modules declares the [`Reason`]s of its causes.
 //!
-//! Not here: the store, I/O, a clock.
+//! This crate does not access the store, do I/O or read a clock.
 
 pub mod addresses;
 pub mod autoscaler;

@@ -1,4 +1,4 @@
-//! Why a node runs no pods, or takes no new ones.
+//! Finds out why a node runs no pods, or takes no new ones.
 
 use std::time::Duration;
 
@@ -20,23 +20,24 @@ reasons! {
         name: "NodeNotReady",
         checks: [NODES, WORKLOADS, JOBS, PODS],
         severity: Error,
-        severity_note: "for pods, as for their other reasons",
+        severity_note: "for pods, the same severity as their other reasons",
         hold: Duration::from_mins(1),
-        hold_note: "30 min if the node was drained; for pods, with their node",
+        hold_note: "30 min if the node was drained; pods are listed in their node's message",
         page: "operate/nodes#if-a-machine-is-down",
         meaning: "The node's agent or kubelet is silent, or its container runtime is down. In a \
                   check of pods, it means that a pod's node is down.",
     }
 
-    /// The hold is short, because a node only reports a broken path after several rounds of probes.
+    /// The delay before a notification (`hold`) can be short, because a node only reports a broken
+    /// network after several probes have failed.
     pub POD_NETWORK_BROKEN {
         name: "PodNetworkBroken",
         checks: [NODES],
         severity: Error,
         hold: Duration::from_secs(30),
         page: "reference/networking#probes",
-        meaning: "Pods of some nodes cannot reach each other. A finding about the cluster gives \
-                  one message for all of these nodes.",
+        meaning: "Pods of some nodes cannot reach each other. One finding about the whole \
+                  cluster covers all of these nodes, so that only one message is sent.",
     }
 
     pub NETWORK_UNAVAILABLE {
@@ -84,7 +85,7 @@ reasons! {
         meaning: "The node is short of process IDs, and evicts pods.",
     }
 
-    /// The hold leaves time for maintenance.
+    /// The long delay before a notification (`hold`) leaves time for maintenance.
     pub CORDONED {
         name: "Cordoned",
         checks: [NODES],
@@ -95,8 +96,9 @@ reasons! {
     }
 }
 
-/// The type of a condition that a node has if its agent is configured with an
-/// `ingress-default-cert-file`. If the condition is false, its reason becomes the reason of a
+/// The type of the node condition that says whether the ingress proxy's default certificate is
+/// valid. A node only has this condition if its agent is configured with
+/// `ingress-default-cert-file`. If the condition is false, its reason is used as the reason of a
 /// finding.
 pub const DEFAULT_CERTIFICATE_CONDITION: &str = "kontiki.io/DefaultCertificateValid";
 /// The conditions that mean trouble if they are true, with the worst first. Each entry has the
@@ -129,7 +131,7 @@ pub fn causes(node: &Node, now_ms: u64) -> Vec<Cause> {
     };
     let mut causes = Vec::new();
     if let Some(network) = broken_pod_network(node) {
-        let summary = format!("Pods on node {name} cannot reach the pods of all other nodes.");
+        let summary = format!("Pods on node {name} cannot reach the pods on some other nodes.");
         causes.push(of_condition(POD_NETWORK_BROKEN, summary, network));
     }
     for (type_, reason, meaning) in BAD_CONDITIONS {
@@ -211,8 +213,8 @@ fn remedy(node: &Node, reason: &Reason) -> String {
         "Follow the advice in the node's message. Most often, a firewall has to allow 8472/udp \
          between the nodes, or 8473/udp with WireGuard. See `kontiki help operate/firewalls`."
     } else if reason == ASSIGNMENTS_STALLED {
-        "Read the logs of the node's agent and of the replicas, to find out why the agent's \
-         sessions end."
+        "Read the logs of the node's agent and of the replicas, to find out why the agent \
+         keeps losing its session with the control plane."
     } else if runs_stock_kubelet(node) {
         "See the log of the node's CNI plugin."
     } else {

@@ -15,8 +15,9 @@ use kontiki_apimachinery::pod::{HasPhase as _, PodPhase, node_name};
 use crate::container::CANNOT_START;
 use crate::{Cause, Lookup, container, node, reasons};
 
-/// The hold time for states that also occur in many healthy starts, such as a failing readiness
-/// probe. Even with the wait for the next round of checks, an outage is sent within two minutes.
+/// How long to delay a notification about a state that also occurs in many healthy starts, such as
+/// a failing readiness probe. The delay is short enough that a real outage is reported within two
+/// minutes, including the wait for the next health check.
 pub const AMBIGUOUS_HOLD: Duration = Duration::from_secs(90);
 
 reasons! {
@@ -62,7 +63,7 @@ reasons! {
         hold: Duration::from_mins(5),
         hold_note: "90 s for a StatefulSet that is down",
         page: "guides/explain",
-        meaning: "A pod has outlasted its grace period.",
+        meaning: "A deleted pod still exists after the end of its grace period.",
     }
 
     pub NODE_MISSING {
@@ -83,7 +84,7 @@ reasons! {
         severity_note: "error if no pod of a workload serves",
         hold: Duration::from_mins(1),
         page: "guides/troubleshooting#pods-and-volumes",
-        meaning: "Pods are missing, and a node has evicted or rejected the last pod.",
+        meaning: "A workload has too few pods, and its last pod was evicted or rejected by a node.",
     }
 }
 
@@ -91,7 +92,7 @@ reasons! {
 pub struct Related<'a> {
     pub node: Lookup<&'a Node>,
     pub events: &'a [Event],
-    /// The causes of the pod's [`awaited_claims`].
+    /// What is wrong with the claims that [`awaited_claims`] returns for the pod.
     pub claims: Vec<Cause>,
 }
 
@@ -213,8 +214,8 @@ fn unscheduled(pod: &Pod, claims: Vec<Cause>) -> Vec<Cause> {
     vec![cause.since(since)]
 }
 
-/// The cause if the node has evicted or rejected the pod, or enforced its deadline. The containers
-/// of such a pod were killed, and are not at fault.
+/// Returns a cause if the node has evicted or rejected the pod, or enforced its deadline. The
+/// containers of such a pod were killed, and are not at fault.
 fn ended_by_node(pod: &Pod) -> Option<Cause> {
     let status = pod.status.as_ref()?;
     let reason = status.reason.or_empty();
@@ -236,8 +237,8 @@ fn closed_readiness_gates(pod: &Pod) -> impl Iterator<Item = Cause> {
         .map(move |summary| Cause::of(STARTING, summary).since(since))
 }
 
-/// The cause if no container shows a problem: the pod is held up by a volume or its sandbox, or has
-/// only just been scheduled.
+/// Returns the cause for a pod in which no container shows a problem. Such a pod is held up by a
+/// volume or its sandbox, or has only just been scheduled.
 fn not_started(pod: &Pod, events: &[Event], now_ms: u64) -> Cause {
     let is_relevant = |it: &Event| is_warning(it) && it.reason.or_empty() != "FailedScheduling";
     let Some(warning) = newest(events, is_relevant) else {
@@ -265,7 +266,7 @@ fn not_started(pod: &Pod, events: &[Event], now_ms: u64) -> Cause {
     Cause::of(reason, format!("{summary}: {message}")).since(since)
 }
 
-/// When the pod got its node, or was last ready.
+/// When the pod was scheduled or when its `Ready` condition last changed, whichever is later.
 fn latest_start(pod: &Pod) -> Option<&Time> {
     let ready = pod_condition(pod, "Ready");
     ready.and_then(|it| it.last_transition_time.as_ref()).max(scheduling_time(pod))

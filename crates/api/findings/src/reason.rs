@@ -1,8 +1,9 @@
 //! The reasons of findings, such as `CrashLoop`.
 //!
 //! A module that raises findings declares their reasons with [`reasons!`](crate::reasons). The
-//! declaration gives a finding its check, severity, hold time and page of the manual. A test of
-//! `kontiki-health` generates the tables of `docs/reference/findings.md` from all declarations.
+//! declaration gives a finding its health check, its severity, its page of the manual and its hold
+//! time, which is the delay before a notification is sent. A test of `kontiki-health` generates the
+//! tables of `docs/reference/findings.md` from all declarations.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -20,15 +21,16 @@ pub struct Reason {
     /// The checks that raise this reason. The first check is the default.
     pub checks: &'static [Check],
     pub severity: Severity,
-    /// For the reference: when a check overrides `severity`.
+    /// Says in which cases a check overrides `severity`. Only used in the generated docs.
     pub severity_note: Option<&'static str>,
-    /// How long a finding must last before it is sent.
+    /// How long a finding must last before a notification is sent.
     pub hold: Duration,
-    /// For the reference: when a check overrides `hold`.
+    /// Says in which cases a check overrides `hold`. Only used in the generated docs.
     pub hold_note: Option<&'static str>,
-    /// The page of the manual that helps, as `kontiki help` takes it: `operate/nodes#drain-a-node`.
+    /// The page of the manual that explains the problem. It is written as an argument of
+    /// `kontiki help`, such as `operate/nodes#drain-a-node`.
     pub page: &'static str,
-    /// For the reference: what the reason means, in Markdown.
+    /// What the reason means, in Markdown. Only used in the generated docs.
     pub meaning: &'static str,
 }
 
@@ -104,7 +106,7 @@ macro_rules! reasons {
 pub struct ReasonName(Cow<'static, str>);
 
 impl ReasonName {
-    /// Takes over a name that another process has reported. That process may run a newer release.
+    /// Wraps a name that another process has reported. That process may run a newer release.
     pub fn received(name: &str) -> Self {
         Self(Cow::Owned(name.to_owned()))
     }

@@ -1,4 +1,4 @@
-//! The outcome of one round of all checks.
+//! A [`Report`] is the result of running all health checks once.
 
 use std::time::Duration;
 
@@ -14,9 +14,9 @@ reasons! {
         checks: [DISK, CERTIFICATES, SETTINGS],
         severity: Warning,
         hold: Duration::from_hours(1),
-        hold_note: "as an effect, with its cause",
+        hold_note: "listed in the message of its cause, if it has one",
         page: "operate/nodes#if-a-machine-is-down",
-        meaning: "The machine is down, so this was not checked.",
+        meaning: "The machine is down, so this check could not run on it.",
     }
 }
 
@@ -27,7 +27,7 @@ pub struct Report {
     /// What each check has looked at. See [`Report::is_complete`] for checks that are not listed.
     pub checks: Vec<Coverage>,
     pub findings: Vec<Finding>,
-    /// The findings that did not fit into the list.
+    /// The findings that were left out of `findings`, because the length of that list is limited.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub omitted: Vec<Omission>,
 }
@@ -47,7 +47,7 @@ pub struct Omission {
 #[serde(rename_all = "camelCase")]
 pub struct Coverage {
     pub check: Check,
-    /// What to say if there is no finding, such as `3 ready`.
+    /// The text to show if the check has no finding, such as `3 ready`.
     pub summary: String,
     /// What could not be checked, and why. While this list has entries, no finding of this check
     /// counts as resolved.
@@ -56,7 +56,8 @@ pub struct Coverage {
 }
 
 impl Report {
-    /// Records that a check has run, and returns the list for what it could not check.
+    /// Records that a check has run, and returns its [`Coverage::unchecked`] list for the caller to
+    /// fill in.
     pub fn add_check(&mut self, check: Check, summary: impl Into<String>) -> &mut Vec<String> {
         let coverage = Coverage { check, summary: summary.into(), unchecked: Vec::new() };
         &mut self.checks.push_mut(coverage).unchecked
@@ -77,8 +78,9 @@ impl Report {
 
     /// Whether a check has run and has looked at everything.
     ///
-    /// The checks of images, standbys and volume backups are not listed while they have nothing to
-    /// look at. They then count as complete if the check of volumes is complete.
+    /// The checks of images, standby volumes and volume backups are missing from the report if the
+    /// cluster does not use these features. They then count as complete if the check of volumes is
+    /// complete.
     pub fn is_complete(&self, check: &str) -> bool {
         let mut own = self.checks.iter().filter(|it| it.check.as_str() == check).peekable();
         if own.peek().is_some() {

@@ -1,4 +1,4 @@
-//! Why a Service, or one of its ports, has no endpoints.
+//! Finds out why a Service, or one of its ports, has no endpoints.
 
 use std::borrow::Borrow;
 
@@ -35,8 +35,8 @@ pub fn named_port(pod: &Pod, name: &str, protocol: &str) -> Option<i32> {
     port.map(|it| it.container_port)
 }
 
-/// The cause if a port targets a name that none of the Service's pods declares. `pods` is only read
-/// if the target is a name.
+/// Returns a cause if `targetPort` is a name that none of the Service's pods declares. `pods` is
+/// only read if the target is a name.
 pub fn missing_named_port(
     service: &str,
     port: &ServicePort,
@@ -54,8 +54,8 @@ pub fn missing_named_port(
     })
 }
 
-/// The cause if all containers of the pods have exited, and are not restarted. Only the services of
-/// Compose projects keep their pods then.
+/// Returns a cause if all containers of the pods have exited and will not be restarted. Only the
+/// pods of a Compose project remain in this state.
 pub fn exited(service: &str, pods: &[impl Borrow<Pod>]) -> Option<String> {
     let has_exited = |pod: &Pod| {
         let mut reasons = container_statuses(pod).iter().map(|it| waiting(it)?.reason.as_deref());

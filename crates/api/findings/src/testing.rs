@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use crate::{Check, Finding, ObjectRef, ReasonName, Remedy, Severity};
 
-/// A finding with a hold time of one minute. Its reason needs no declaration.
+/// Returns a finding whose notification is due after one minute. `reason` can be any name, and does
+/// not have to be declared with `reasons!`.
 pub fn finding(
     check: Check,
     object: ObjectRef,

@@ -1,4 +1,4 @@
-//! Why a Deployment, a Job or another controller cannot create its pods.
+//! Finds out why a Deployment, a Job or another controller cannot create its pods.
 
 use std::time::Duration;
 
@@ -28,8 +28,8 @@ reasons! {
 
 const QUOTA_ERRORS: [&str; 3] = [EXCEEDED_QUOTA, FAILED_QUOTA, UNKNOWN_QUOTA_STATUS];
 
-/// Returns the newest Event in which a controller reports that the API refused a pod. The refusal
-/// may have ended since.
+/// Returns the newest Event in which a controller reports that the API refused a pod. The Event may
+/// be out of date: the API may accept the pods by now.
 pub fn creation_failure_event(events: &[Event]) -> Option<&Event> {
     newest(events, |it| it.reason.or_empty() == "FailedCreate")
 }

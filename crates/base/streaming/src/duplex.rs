@@ -16,11 +16,11 @@ use tokio::time::timeout;
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(4 * 3600);
 /// The time limit for writing the last frames to a client that has closed its side.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How many bytes a peer may still send after the receiver of its data has gone.
+/// How many bytes are read from one peer and discarded after the other peer has disconnected.
 const MAX_DISCARDED_BYTES: u64 = 64 << 20;
 
 /// Runs both directions of a client's connection until the client closes the connection. If
-/// `outbound` finishes earlier, its result is held back until then.
+/// `outbound` finishes earlier, its result is not dropped until then.
 pub(crate) async fn run_duplex<T>(
     inbound: impl Future<Output = ()>,
     outbound: impl Future<Output = T>,
@@ -48,7 +48,7 @@ pub async fn splice(one: impl AsyncRead + AsyncWrite, other: impl AsyncRead + As
 
 async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
     let copied = tokio::io::copy(&mut from, &mut to).await;
-    // If this fails, the receiver has gone.
+    // Ignore an error, which only means that the receiver has already disconnected.
     let _ = to.shutdown().await;
     if copied.is_ok() { Ok(()) } else { discard(from).await }
 }

@@ -1,4 +1,5 @@
-//! Serves `GET /findings` on any replica, by fetching the leader's report.
+//! Serves `GET /findings` on any control plane replica. Only the leader runs the health checks, so
+//! the replica fetches the report from the leader.
 //!
 //! A replica makes one call to the leader at a time, and all waiting requests share the result. The
 //! call includes the ID of the report that the replica already has, so that the leader does not
@@ -40,7 +41,8 @@ const QUERY: Codec<Query> = Codec {
 };
 const CACHED: &[u8] = b"cached ";
 const PIECE_BYTES: usize = RPC_MESSAGE_BYTES / 8;
-/// The time limit of a request, including its wait for another request's call.
+/// The time limit of a request, including the time that it waits for an earlier call to the leader
+/// to finish.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(crate) struct Endpoint {

@@ -1,4 +1,5 @@
-//! Gathers what the checks need from the replicas and the nodes.
+//! Gathers the input of the health checks from the control plane replicas and the nodes. This
+//! happens once per *round*, which is one run of all checks.
 
 mod poller;
 
@@ -32,12 +33,12 @@ use tokio::time::timeout;
 
 use self::poller::{Poller, Trends};
 
-/// The time limit of each request to a replica. It is shorter than the time for which a round
-/// waits, so that the first round after a replica fails already reports the failure.
+/// The time limit of each request to a replica. It is shorter than the time that a round waits for
+/// answers. A dead replica is therefore reported by the very next round.
 const REPLICA_TIMEOUT: Duration = Duration::from_secs(4);
 /// The size limit of a node's listing of volumes. It is enough for about 20,000 directories.
 const MAX_LISTING_BYTES: usize = 4 << 20;
-/// The most disks that are accepted from a node. An agent reports three.
+/// The maximum number of disks that are read from a node's response. An agent reports three.
 const MAX_DISKS: usize = 8;
 
 /// What the checks need to know about the cluster's own certificates.
@@ -45,7 +46,8 @@ pub trait Certificates: Send + Sync {
     /// Asks a replica for its certificates. If it does not respond, the result has only an `error`.
     fn of_replica(&self, id: ReplicaId) -> BoxFuture<'_, ReplicaCertificates>;
 
-    /// The last step of a rotation of the CAs, if that rotation is not finished.
+    /// Returns the latest step of a CA rotation that is in progress, or `None` if there is no such
+    /// rotation.
     fn unfinished_rotation(&self) -> Option<RotationStep>;
 }
 

@@ -1,6 +1,8 @@
 //! Checks the cluster's health on the leader, and sends notifications about the findings.
 //!
-//! The checks run in rounds. Each round gathers facts, runs all checks, and publishes a report:
+//! The checks run in rounds. Each round gathers facts, runs all checks, and publishes a report.
+//! `pacer` limits the CPU use of the rounds, `limit` limits the size of the report, and `starts`
+//! records when each finding began.
 //!
 //! ```text
 //! a tick or a request ─▶ pacer ─▶ read barrier ─▶ facts ─▶ checks ─▶ limit ─▶ starts ─▶ a round
@@ -46,9 +48,10 @@ use self::pacer::{Pacer, thread_cpu_time};
 use self::starts::Starts;
 
 const PERIOD: Duration = Duration::from_secs(10);
-/// A request gets the last round at once if the pacer would delay the next one for longer.
+/// If the pacer would delay the next round for longer than this, a request does not wait. It is
+/// answered from the previous round.
 const MAX_PACING_DELAY: Duration = Duration::from_secs(5);
-/// A request gets the last round if the next one has not ended within this time.
+/// How long a request waits for a new round. After that, it is answered from the previous round.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub struct Health {
@@ -114,7 +117,7 @@ impl Health {
 
     async fn lead(&self, store: Fenced<SharedReplica>) -> Infallible {
         let _withdraw = WithdrawReports(self);
-        // `None` until the first round of this term has read the record.
+        // The start times of the findings. The first round of this term loads them from the store.
         let mut starts = None;
         loop {
             tokio::select! {
@@ -133,7 +136,7 @@ impl Health {
             let outcome = outcome.unwrap_or_else(|_| Err(anyhow!("a check has panicked")));
             self.publish(started, outcome);
             // The pacer does not count the first round, which decodes every object. Otherwise a
-            // large cluster would go unchecked for minutes, just after it has lost its leader.
+            // large cluster would go unchecked for minutes, just after a change of leader.
             let is_free = is_first && starts.is_some();
             self.pacer.lock().record_round(Instant::now(), thread_cpu_time(), is_free);
         }

@@ -11,10 +11,10 @@ pub(crate) const MAX_FINDINGS: usize = 1000;
 /// The length limit of a text in a finding. Such a text may quote a message of any length from an
 /// object's status.
 const MAX_TEXT_BYTES: usize = 2048;
-/// How many unchecked items the report lists for each check.
+/// How many entries each check may have in its list of things that it could not check.
 const MAX_UNCHECKED: usize = 20;
 
-/// Cuts a report down to the limits. `is_known` says whether a finding was in an earlier report.
+/// Shortens a report to the limits. `is_known` says whether a finding was in an earlier report.
 /// Known findings are kept in preference to new ones, because an omitted finding would appear to be
 /// resolved.
 pub(crate) fn apply(report: &mut Report, is_known: impl Fn(&Finding) -> bool) {

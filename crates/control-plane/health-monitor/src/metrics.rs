@@ -6,7 +6,7 @@ use std::time::Duration;
 use kontiki_base::exposition::Exposition;
 use kontiki_findings::{Finding, Report};
 
-/// `report` is `None` until a round has succeeded.
+/// Adds the metrics to `text`. `report` is `None` until the health checks have run successfully.
 pub(crate) fn add(text: &mut Exposition, report: Option<&Report>, cpu_time: Duration) {
     text.add(
         ["kontiki_health_cpu_seconds_total", "counter", "CPU time of the health checks."],
@@ -20,7 +20,7 @@ pub(crate) fn add(text: &mut Exposition, report: Option<&Report>, cpu_time: Dura
     );
     let checks = report.checks.iter();
     text.add(
-        ["kontiki_health_check_incomplete", "gauge", "1 if a check could not be made in full."],
+        ["kontiki_health_check_incomplete", "gauge", "1 if a check could only run in part."],
         checks.map(|it| {
             let is_incomplete = !it.unchecked.is_empty()
                 || report.omitted.iter().any(|omission| omission.check == it.check);
@@ -28,12 +28,16 @@ pub(crate) fn add(text: &mut Exposition, report: Option<&Report>, cpu_time: Dura
         }),
     );
     text.add(
-        ["kontiki_health_omitted_findings", "gauge", "Findings that did not fit into the list."],
+        ["kontiki_health_omitted_findings", "gauge", "Findings left out of a full report."],
         [("", report.omitted.iter().map(|it| it.count).sum::<usize>())],
     );
     let due = report.findings.iter().filter(|it| is_due(it, now_ms));
     text.add(
-        ["kontiki_finding", "gauge", "1 for a finding that has lasted and is not silenced."],
+        [
+            "kontiki_finding",
+            "gauge",
+            "1 for a finding that has lasted long enough to be notified and is not silenced.",
+        ],
         due.map(|finding| (labels_of(finding), 1)),
     );
 }

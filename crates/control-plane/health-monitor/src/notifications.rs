@@ -47,7 +47,8 @@ impl Notifications {
         Self(shared)
     }
 
-    /// Marks the findings that are silenced, and adds the check of the notifications themselves.
+    /// Marks the findings that are silenced, and adds a check that reports whether notifications
+    /// are being delivered.
     pub(crate) fn annotate(&self, report: &mut Report) {
         let Shared { consensus, settings, notifier, checks, .. } = &*self.0;
         let notifier = notifier.lock().clone();
@@ -58,8 +59,8 @@ impl Notifications {
         *checks.lock() = report.checks.iter().map(|it| it.check.as_str().to_owned()).collect();
     }
 
-    /// Runs the notifier in each term as the leader, until the task is aborted. `reports` holds
-    /// `None` while this replica is not the leader.
+    /// Runs the notifier whenever this replica is the leader, until the task is aborted. `reports`
+    /// holds `None` while this replica is not the leader.
     pub(crate) async fn run(&self, reports: Reports) {
         let consensus = &self.0.consensus;
         let lead = |store| self.lead(store, reports.clone());
@@ -69,14 +70,14 @@ impl Notifications {
     /// Returns only if the replica stops.
     async fn lead(&self, store: Fenced<SharedReplica>, mut reports: Reports) {
         let Shared { consensus, api, settings, .. } = &*self.0;
-        // A leader has applied all entries of earlier terms, so this is the last record that the
-        // previous leader wrote.
+        // Read which notifications have been sent. A leader has applied all Raft entries of earlier
+        // terms, so the local store has the last record that the previous leader wrote.
         let record = records::sent(&consensus.store().snapshot());
         let now_ms = SystemClock::shared().unix_ms();
         let notifier = Arc::new(Notifier::new(record, consensus.cluster_id(), now_ms));
         *self.0.notifier.lock() = Some(notifier.clone());
         let _remove = RemoveNotifier(&self.0);
-        // A report may be left from an earlier term.
+        // Ignore the current report, which may be left over from an earlier term.
         reports.mark_unchanged();
         let host = Leader { store, api };
         let mut configs = settings.notify();

@@ -1,8 +1,9 @@
 //! Limits how often the health checks run, so that they use a fixed share of one core. The share
 //! does not depend on the size of the cluster or on how often clients ask.
 //!
-//! Each round adds a debt of waiting time in proportion to its CPU time. The next round is delayed
-//! while the debt exceeds `MAX_DEBT`.
+//! Each run of the checks, called a round, adds a debt of waiting time in proportion to its CPU
+//! time. The debt shrinks as time passes. The next round is delayed while the debt exceeds
+//! `MAX_DEBT`.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ const MAX_DEBT: Duration = Duration::from_secs(60);
 const MIN_COST: Duration = Duration::from_millis(2);
 
 pub(crate) struct Pacer {
-    /// When all rounds so far will have been paid for.
+    /// The time at which the debt will reach zero.
     paid_at: Instant,
     /// The CPU time of the checks' thread at the end of the last round.
     cpu_time: Duration,

@@ -1,5 +1,6 @@
-//! Remembers when each finding began. The start times are kept in memory between rounds, and in a
-//! replicated record for the next leader.
+//! Remembers when each finding of the health checks began. The start times are kept in memory from
+//! one run of the checks (a *round*) to the next. They are also written to a replicated record, so
+//! that the next leader knows them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,8 +18,8 @@ use crate::limit::MAX_FINDINGS;
 const RECORD: kontiki_replication::Record<Record> =
     kontiki_replication::Record::new("finding-starts", IfUndecodable::SetAside);
 /// A finding that reappears keeps its start time if it was absent for at most this many rounds, or
-/// for at most `MAX_GAP_MS`. Both limits are needed, because requests cause extra rounds and the
-/// pacer delays rounds.
+/// for at most `MAX_GAP_MS`. Both limits are needed, because the time between rounds varies:
+/// requests cause extra rounds, and the CPU limit delays rounds.
 const MAX_GAP_ROUNDS: u32 = 2;
 const MAX_GAP_MS: u64 = 25_000;
 /// Replaces `MAX_GAP_MS` while the finding's check is incomplete. The finding may then be absent
@@ -33,7 +34,8 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Record {
-    /// A restored cluster has another id, and ignores the record in its snapshot.
+    /// The cluster that wrote the record. A cluster that is restored from a snapshot gets a new ID,
+    /// and so ignores the record of the original cluster.
     cluster_id: String,
     /// The start time of each finding, by the finding's ID.
     since_unix_ms: BTreeMap<String, u64>,
@@ -72,7 +74,8 @@ impl Starts {
 
     /// Sets each finding's start to the earliest known time.
     ///
-    /// If a finding outlasts the finding that caused it, its hold time begins again. This avoids a
+    /// A notification is only sent after a finding has lasted for its hold time. If a finding was
+    /// caused by another finding that has now ended, this hold time begins again. This avoids a
     /// notification while the cluster is still recovering.
     pub(crate) fn update(&mut self, report: &mut Report) {
         let now_ms = report.checked_unix_ms;
@@ -133,8 +136,9 @@ mod tests {
 
     use super::*;
 
-    /// Runs one round for each pair of a time in seconds and a start. The round reports the finding
-    /// only if the start is `Some`. Returns the finding's start in the last round, in seconds.
+    /// Simulates a series of rounds, and returns the finding's start time in the last round. Each
+    /// entry of `rounds` has the time of the round and the start time that the check reports, or
+    /// `None` if the finding is absent. All times are in seconds.
     fn start_after(rounds: &[(u64, Option<u64>)], unchecked: &[&str]) -> u64 {
         let mut starts = Starts::default();
         let mut report = Report::default();

@@ -27,7 +27,8 @@ pub(crate) fn roots(findings: &[Finding]) -> Vec<usize> {
     let of_cluster = findings.iter().enumerate().filter(|(_, it)| it.object == cluster);
     let of_cluster: HashMap<&Check, usize> = of_cluster.map(|(idx, it)| (&it.check, idx)).collect();
     let parent = |finding: &Finding| match finding.caused_by.as_ref()? {
-        // The findings about the cluster are unrelated to each other, so choose by check.
+        // Several unrelated findings can have the whole cluster as their object. Choose the finding
+        // of the check that is related to this finding's check.
         cause if *cause == cluster => of_cluster.get(&check_of_cause(&finding.check)).copied(),
         cause => by_object.get(cause).copied(),
     };
@@ -39,7 +40,8 @@ pub(crate) fn roots(findings: &[Finding]) -> Vec<usize> {
         {
             path.push(idx);
             if let Some(start) = path.iter().position(|it| *it == parent) {
-                // Findings that blame each other must still give one message.
+                // The causes form a cycle. Choose the same root for all findings in it, so that
+                // they still give one message.
                 let cycle = path[start..].iter().copied();
                 return cycle.min_by_key(|it| &findings[*it].object).unwrap_or(idx);
             }
@@ -50,7 +52,8 @@ pub(crate) fn roots(findings: &[Finding]) -> Vec<usize> {
     (0..findings.len()).map(root).collect()
 }
 
-/// Returns the check whose finding about the cluster can explain a finding of the check `effect`.
+/// Returns the check in which to look for the cause, if a finding of the check `effect` is caused
+/// by the cluster as a whole.
 fn check_of_cause(effect: &Check) -> Check {
     if *effect == Check::VOLUME_BACKUPS {
         Check::BACKUPS

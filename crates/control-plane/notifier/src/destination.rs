@@ -1,5 +1,5 @@
-//! Parses the URLs of destinations. They hold credentials, so no type here implements `Debug` or
-//! `Display`, and no error quotes any part of them.
+//! Parses the URLs to which notifications are sent. These URLs hold credentials, so no type here
+//! implements `Debug` or `Display`, and no error quotes any part of them.
 
 use std::net::IpAddr;
 
@@ -122,8 +122,8 @@ impl Destination {
         Ok(Self { name: format!("{kind}-{position}"), key, protocol })
     }
 
-    /// Whether open findings must be sent again periodically. Alertmanager forgets an alert that is
-    /// not repeated.
+    /// Whether unresolved findings must be sent again periodically. Alertmanager forgets an alert
+    /// that is not repeated.
     pub(crate) fn needs_repeats(&self) -> bool {
         matches!(self.protocol, Protocol::Http(Format::Alertmanager, _))
     }

@@ -61,8 +61,9 @@ fn plain(cluster: &str, message: &Message) -> Value {
     })
 }
 
-/// The whole message is a code block, because Mattermost cannot be told to leave Markdown alone.
-/// Slack interprets `<!channel>` and `<URL|text>` even there, unless the brackets are escaped.
+/// Formats a message for Slack or Mattermost. The whole message is a code block, because Mattermost
+/// cannot be told to leave Markdown alone. Slack interprets `<!channel>` and `<URL|text>` even
+/// there, unless the brackets are escaped.
 fn slack(cluster: &str, message: &Message) -> Value {
     let text = clip(&format!("{}\n\n{}", message.title(cluster), message.text()), MAX_SLACK_BYTES);
     let mut text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
@@ -79,7 +80,8 @@ fn ntfy(cluster: &str, message: &Message) -> Request {
         (Status::Firing, Severity::Warning) => ("default", "warning"),
         (Status::Resolved | Status::Test, _) => ("default", "white_check_mark"),
     };
-    // ntfy decodes RFC 2047 in headers. Encoding all of the title keeps it from decoding a part.
+    // ntfy decodes RFC 2047 in headers. Encode the whole title, so that ntfy does not decode users'
+    // text that happens to look encoded.
     let title = format!("=?UTF-8?B?{}?=", STANDARD.encode(message.title(cluster)));
     let mut headers = HeaderMap::new();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
@@ -89,8 +91,9 @@ fn ntfy(cluster: &str, message: &Message) -> Request {
     Request { headers, body: clip(&message.text(), MAX_NTFY_BYTES) }
 }
 
-/// Alertmanager identifies an alert by its labels. They stay the same from its start to its end,
-/// because the tracker keeps the finding as it was sent.
+/// Formats a message as an alert. Alertmanager identifies an alert by its labels, so they must not
+/// change while the alert lasts. That holds because repeats and the resolving message reuse the
+/// finding as it was sent.
 fn alert(cluster: &str, message: &Message, now_ms: u64) -> Value {
     let Finding { check, object, reason, severity, since_unix_ms, .. } = &message.finding;
     let ends_ms = match message.status {

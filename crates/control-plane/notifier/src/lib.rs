@@ -1,4 +1,4 @@
-//! Tells people about findings, by webhook or e-mail.
+//! Sends notifications about the findings of the health checks, by webhook or e-mail.
 //!
 //! ```text
 //! reports ─▶ tracker ─▶ outbox ─▶ one sender for each destination ─▶ format ─▶ transport
@@ -8,7 +8,7 @@
 //! `tracker` decides which messages to send, without I/O or a clock. `notifier` runs the tracker,
 //! and reaches the replica through [`Host`].
 //!
-//! Not here: the checks, the store.
+//! This crate neither runs the checks nor accesses the store.
 
 mod causes;
 mod config;

@@ -19,7 +19,7 @@ reasons! {
         severity: Warning,
         hold: Duration::ZERO,
         page: "operate/notifications#choose-a-destination",
-        meaning: "This is only a message, which `kontiki notify test` sends.",
+        meaning: "The test notification of `kontiki notify test`. It is not a real finding.",
     }
 }
 
@@ -29,7 +29,8 @@ const MAX_LOG_LINE_BYTES: usize = 200;
 /// The size limit for the text of a cause and of a remedy. Both can quote users' text.
 const MAX_TEXT_BYTES: usize = 1000;
 const MAX_TITLE_BYTES: usize = 250;
-/// The number of effects that a message names. Further effects are only counted.
+/// How many effects a message lists. An effect is another finding that the message's finding has
+/// caused. Further effects are only counted.
 const MAX_AFFECTED: usize = 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,7 +115,10 @@ impl Message {
             Status::Test => return cause,
             Status::Resolved => {
                 let lasted = human_since(*since_unix_ms, self.unix_ms);
-                return format!("Over at {}, after {lasted}. It was: {cause}", time(self.unix_ms));
+                return format!(
+                    "Resolved at {}, after {lasted}. The problem was: {cause}",
+                    time(self.unix_ms)
+                );
             }
             Status::Firing => {}
         }
@@ -130,7 +134,8 @@ impl Message {
         }
         let id = single_line(&self.finding.id());
         let mut footer = format!("Since {}.", time(*since_unix_ms));
-        // `TooManyFindings` is not part of any report, so it cannot be silenced.
+        // Do not suggest silencing the summary `TooManyFindings`. Silences only apply to the
+        // findings in a health report, and the summary is not one of them.
         if id != storm_id()
             && let Ok(id) = shlex::try_quote(&id)
         {
@@ -155,7 +160,8 @@ pub(crate) fn clip(text: &str, max_bytes: usize) -> String {
 }
 
 fn shortened(finding: &Finding) -> Finding {
-    // The stored record and the JSON of webhooks have no field for the page.
+    // Leave out the page of the manual. Neither stored messages nor the JSON of webhooks include
+    // it.
     let mut short = Finding { page: None, ..finding.clone() };
     short.cause = clip(&finding.cause, MAX_TEXT_BYTES);
     short.remedy.text = clip(&finding.remedy.text, MAX_TEXT_BYTES);
@@ -182,7 +188,10 @@ mod tests {
         );
         let end = message.resolved(660_000);
         assert_eq!(end.title("prod"), "[prod] Resolved: CrashLoop, deployment/shop/web");
-        assert_eq!(end.text(), "Over at 1970-01-01T00:11:00Z, after 10m. It was: It crashes.");
+        assert_eq!(
+            end.text(),
+            "Resolved at 1970-01-01T00:11:00Z, after 10m. The problem was: It crashes."
+        );
     }
 
     #[test]

@@ -1,5 +1,6 @@
-//! Runs the tracker during one term of a leader. It passes reports to the tracker, stores the
-//! tracker's record, delivers the messages, and calls the heartbeat URL.
+//! Sends notifications during one term of a leader. The [`Tracker`] decides which messages are due.
+//! This module passes health reports to it, stores its state for the next leader, and delivers its
+//! messages. It also calls the heartbeat URL, a service that raises an alarm when the calls stop.
 //!
 //! A message is marked as delivered after the destination has accepted it, and sending never waits
 //! for the store. If the leader dies before that mark is committed, the next leader sends the
@@ -59,7 +60,7 @@ const HEARTBEAT_PERIOD: Duration = Duration::from_secs(60);
 /// Without a report for this long, the checks count as stuck.
 const MAX_REPORT_AGE: Duration = Duration::from_secs(60);
 const SAVE_RETRY: Duration = Duration::from_secs(2);
-/// The name of the heartbeat URL among the destinations.
+/// The name under which failures of the heartbeat URL are recorded, as if it were a destination.
 const HEARTBEAT: &str = "heartbeat";
 
 /// The latest report, which is `None` on a follower.
@@ -106,7 +107,7 @@ impl Notifier {
         }
     }
 
-    /// Adds the check of the notifications themselves to a report.
+    /// Adds a check to the report, with a finding for each destination that is failing.
     pub fn check(&self, config: &Config, report: &mut Report) {
         let names: Vec<&str> = config.destinations.iter().map(|it| it.name.as_str()).collect();
         let heartbeat = if config.heartbeat.is_some() { " (the heartbeat is on)" } else { "" };
@@ -167,7 +168,7 @@ impl Notifier {
         loop {
             let version = *versions.borrow_and_update();
             if version == *self.saved_version.lock() {
-                // This fails only if the sender is dropped, which `self` owns.
+                // This cannot fail, because `self` owns the sender of the channel.
                 let _ = versions.changed().await;
                 continue;
             }
@@ -270,9 +271,9 @@ impl Notifier {
 
     /// Calls the heartbeat URL periodically.
     ///
-    /// The calls stop whenever a finding could not reach anybody, so that the heartbeat service
-    /// raises the alarm instead. One working destination is enough, because it is notified about
-    /// the failing destinations.
+    /// The calls stop while the cluster is unable to notify anybody, so that the heartbeat service
+    /// raises the alarm instead. They continue as long as one destination works, because that
+    /// destination is notified about the failing ones.
     async fn beat(&self, config: &Config, host: &impl Host, transport: &impl Transport) {
         let Some(heartbeat) = &config.heartbeat else {
             return;
@@ -304,13 +305,13 @@ impl Failure {
             let cause = format!("The URL of notify.heartbeat cannot be called: {error}.");
             (HEARTBEAT_FAILED, cause, "Check that service, and the setting notify.heartbeat.")
         } else {
-            let cause = format!("The destination {name} of notify.to gets no messages: {error}.");
+            let cause = format!("Messages cannot be delivered to {name} in notify.to: {error}.");
             let remedy = "Check that server, and its URL in the setting notify.to. \
                           `kontiki notify test` tries each destination.";
             (DELIVERY_FAILED, cause, remedy)
         };
-        // Send a refusal at once. It does not go away by itself, for example if the URL was
-        // revoked.
+        // If the server has refused the request, notify without delay. A refusal, for example of a
+        // revoked URL, does not go away by itself.
         let is_refused = matches!(error, DeliveryError::Refused(_));
         let hold = if is_refused { Duration::ZERO } else { reason.hold };
         let object = ObjectRef::new("", "Destination", "", name);

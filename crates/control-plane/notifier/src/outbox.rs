@@ -6,11 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::message::{Message, Status};
 
-/// While a destination is down, findings can begin and end without it hearing of either. The outbox
-/// keeps the messages of this many such findings, and drops the oldest beyond that.
+/// While a destination is down, a finding can begin and end before any message about it is
+/// delivered. The outbox keeps the messages of this many such findings for each destination, and
+/// drops the oldest beyond that.
 ///
-/// All other messages need no limit here. They belong to findings that are open, or were open when
-/// the destination failed, and the number of open findings is limited.
+/// All other messages need no limit here. They belong to findings that are unresolved, or were
+/// unresolved when the destination failed. The `rate` module limits the number of those findings.
 pub(crate) const MAX_MISSED: usize = 20;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -69,8 +70,9 @@ impl Outbox {
 
     /// Returns the next message for a destination, with its number.
     ///
-    /// After each refusal, another finding gets its turn, so that one refused message cannot hold
-    /// up the rest. The messages of one finding stay in order.
+    /// `n_refusals` is how many messages the destination has refused in a row. After each refusal,
+    /// the message of another finding is tried, so that one refused message cannot hold up the
+    /// rest. The messages of one finding stay in order.
     pub(crate) fn next(&self, destination: &str, n_refusals: usize) -> Option<(u64, Message)> {
         let mut ids = HashSet::new();
         let waiting = self.entries.iter().filter(|it| it.to.contains(destination));

@@ -1,4 +1,4 @@
-//! Limits how many findings get a message of their own.
+//! Rate limits for notifications. Findings beyond these limits only appear in a summary.
 //!
 //! Each namespace has its own budget, and so do the findings outside of namespaces. In addition,
 //! all namespaces share one budget. The shared budget is larger and refills faster, so that no
@@ -12,8 +12,9 @@ use kontiki_findings::Severity;
 pub(crate) const SCOPE_RATE: Rate = Rate { burst: 40, period_ms: 120_000 };
 /// The rate for all namespaces together.
 pub(crate) const NAMESPACES_RATE: Rate = Rate { burst: 100, period_ms: 30_000 };
-/// How many findings of one scope can be open, which means sent but not resolved. Warnings have a
-/// lower limit, because they often stay for long and must leave room for errors.
+/// How many findings of one scope can be open. A finding is open if its notification was sent and
+/// it is not resolved yet. Warnings have a lower limit, because they often last a long time and
+/// must leave room for errors.
 const MAX_OPEN_IN_SCOPE: usize = 60;
 const MAX_OPEN_IN_SCOPE_FOR_WARNING: usize = 40;
 /// How many findings of all namespaces together can be open. A namespace that already has an open

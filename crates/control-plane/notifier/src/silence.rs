@@ -1,4 +1,4 @@
-//! Silences, which keep the findings of an object from being sent for a while.
+//! A silence suppresses the notifications about an object's findings for a limited time.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -50,8 +50,9 @@ pub struct Silences {
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "there are too many silences: at most {MAX_IN_SCOPE} in a namespace, and {MAX_IN_NAMESPACES} \
-     in all namespaces together. End some silences with `kontiki notify unsilence`."
+    "there are too many silences. The limit is {MAX_IN_SCOPE} in a namespace, and \
+     {MAX_IN_NAMESPACES} in all namespaces together. End some silences with \
+     `kontiki notify unsilence`."
 )]
 pub struct TooManySilences;
 

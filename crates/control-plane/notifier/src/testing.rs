@@ -4,7 +4,7 @@ use kontiki_findings::{Check, Finding, ObjectRef, Report, Severity};
 
 use crate::Message;
 
-/// An error of a Deployment, which is held for a minute.
+/// Returns an error finding about a Deployment. Its notification is due after one minute.
 pub(crate) fn workload(namespace: &str, name: &str, since_ms: u64) -> Finding {
     let object = ObjectRef::new("deployments.apps", "Deployment", namespace, name);
     let cause = "It crashes.";
@@ -20,7 +20,7 @@ pub(crate) fn workload(namespace: &str, name: &str, since_ms: u64) -> Finding {
     .with_since(since_ms)
 }
 
-/// An error of a node, which is held for a minute.
+/// Returns an error finding about a node. Its notification is due after one minute.
 pub(crate) fn node(name: &str, since_ms: u64) -> Finding {
     let object = ObjectRef::node(name);
     kontiki_findings::testing::finding(

@@ -2,8 +2,12 @@
 //! I/O or a clock.
 //!
 //! A finding is *open* from its first message until it is resolved. It is identified by its check
-//! and its object, so a change of its reason or text gives no new message. In a *storm*, more
-//! findings are due than the rate limits allow, and a single message sums up the rest.
+//! and its object, so a change of its reason or text gives no new message.
+//!
+//! The first message is due when the finding has lasted for its *hold time*. An *effect* is a
+//! finding that another finding has caused. It is only listed in the message of its cause. A
+//! finding *flaps* if it disappears and soon returns. In a *storm*, more findings are due than the
+//! rate limits allow, and a single message sums up the rest.
 //!
 //! ```text
 //!          lasts for its hold, has no cause,
@@ -35,27 +39,30 @@ reasons! {
         name: "TooManyFindings",
         checks: [NOTIFICATIONS],
         severity: Warning,
-        severity_note: "error if it covers an error",
+        severity_note: "error if any summarized finding is an error",
         hold: Duration::ZERO,
         page: "operate/notifications#limits",
-        meaning: "This is only a message. It sums up the findings beyond the limits of \
-                  notifications.",
+        meaning: "A notification that sums up the findings which exceed the rate limits. It is \
+                  not a real finding.",
     }
 }
 
-/// How long a finding must stay away to count as resolved. Each flap doubles this time.
+/// How long a finding must be absent from the reports to count as resolved. Each flap doubles this
+/// time.
 const QUIET_MS: u64 = 30_000;
 const MAX_FLAPS: u32 = 3;
 /// A finding that returns with the same reason within this time has flapped.
 const FLAP_TTL_MS: u64 = 10 * 60_000;
-/// How long an effect may outlast its cause, while pods start and routes follow.
+/// After a cause has ended, its effects get this long to end too, before they are sent as findings
+/// of their own. Pods need this time to start, and routes to be updated.
 const RECOVERY_MS: u64 = 3 * 60_000;
-/// The least time between two summaries of one storm.
+/// The minimum time between two summaries of one storm.
 const SUMMARY_PERIOD_MS: u64 = 15 * 60_000;
-/// How many ids of effects the stored record holds, and how many ids of summarized findings. The
-/// next leader may summarize the remaining findings again.
+/// The maximum number of ids in each of `Record::effects` and `Record::summarized`. If ids are left
+/// out, the next leader may send another summary of those findings.
 const MAX_STORED_IDS: usize = 1000;
-/// A larger record is stored without the effects in its messages, and with short texts.
+/// If the record exceeds this size, its messages are stored with shortened texts and without their
+/// lists of effects.
 const MAX_RECORD_BYTES: usize = 512 * 1024;
 const SHORT_TEXT_BYTES: usize = 200;
 
@@ -63,7 +70,8 @@ const SHORT_TEXT_BYTES: usize = 200;
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Record {
-    /// A restored cluster has another id, and starts afresh.
+    /// The cluster that wrote the record. A cluster that is restored from a snapshot gets a new ID,
+    /// and so ignores the record of the original cluster.
     cluster_id: String,
     /// The keys of the destinations that get the messages of all open findings.
     destinations: BTreeSet<String>,
@@ -102,7 +110,7 @@ struct Flaps {
 pub(crate) struct Tracker {
     /// `record.effects` stays empty here. [`Self::record`] fills it in from `explained_ms`.
     record: Record,
-    /// When each effect last had a cause.
+    /// For each effect, the last time at which its cause was in a report.
     explained_ms: HashMap<String, u64>,
     /// For each open finding, summarized finding and effect that is missing from the reports: since
     /// when it has been missing.
@@ -251,7 +259,7 @@ impl Tracker {
         self.version += 1;
     }
 
-    /// Ends the findings that have stayed away for long enough.
+    /// Resolves the findings that have been absent from the reports for long enough.
     fn end_absent(&mut self, report: &Report, ids: &[String], now_ms: u64) {
         let present: HashSet<&str> = ids.iter().map(String::as_str).collect();
         self.explained_ms.retain(|_, last_ms| now_ms < *last_ms + RECOVERY_MS);

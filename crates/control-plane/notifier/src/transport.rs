@@ -132,7 +132,7 @@ async fn mail(
     server: &MailServer,
     message: &Message,
 ) -> Result<(), DeliveryError> {
-    // RFC 3834: no out-of-office replies.
+    // This header asks recipients not to send out-of-office replies (RFC 3834).
     let automatic = HeaderName::new_from_ascii_str("Auto-Submitted");
     let mut builder = lettre::Message::builder()
         .from(Mailbox::new(Some("Kontiki".into()), server.from.clone()))

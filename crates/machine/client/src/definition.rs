@@ -30,7 +30,7 @@ pub struct Version {
 }
 
 impl Definition {
-    /// Decodes the spec of a whole object.
+    /// Decodes the `spec` field of a CustomResourceDefinition.
     pub fn of(object: &Value) -> Result<Self> {
         kontiki_base::json::from_value(&object["spec"]).context("invalid CustomResourceDefinition")
     }

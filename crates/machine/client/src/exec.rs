@@ -1,7 +1,7 @@
 //! The client of `pods/exec` and `pods/attach`, over Kubernetes' WebSocket protocols.
 //!
-//! [`connect`] opens a connection. Callers split it, and [`send`] and [`receive`] on its halves at
-//! the same time, because a command may not read more input until its output has been read.
+//! [`connect`] opens a connection. Callers should split it and run [`send`] and [`receive`]
+//! concurrently, because a command can stop reading input until its output has been read.
 
 mod websocket;
 

@@ -1,4 +1,5 @@
-//! The settings that each replica uses, and their sources: the response of `GET /settings`.
+//! The response of `GET /settings`. It lists the settings that each control plane replica uses, and
+//! where their values come from.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -19,7 +20,8 @@ pub enum Source {
     Store,
     /// The replica's config file, or a flag.
     File,
-    /// The replica's `inherited.toml`, from a join or a restore.
+    /// The replica's `inherited.toml`, which is written when the replica joins a cluster or is
+    /// restored from a snapshot.
     Inherited,
     Default,
 }
@@ -101,7 +103,7 @@ impl Settings {
         self.replicas.iter().filter(|it| it.state == state).map(|it| it.name.as_str()).collect()
     }
 
-    /// The cluster's keys in alphabetical order, each with one row for every distinct report.
+    /// Groups the cluster-wide settings by key. Replicas that report a key identically share a row.
     pub fn by_key(&self) -> BTreeMap<&str, Vec<Row<'_>>> {
         let mut keys = BTreeMap::<_, Vec<Row<'_>>>::new();
         for replica in &self.replicas {
@@ -117,8 +119,8 @@ impl Settings {
     }
 }
 
-/// Whether the rows of one key have different values. Defaults may differ, because some follow the
-/// machine's memory.
+/// Whether the rows of one key have different values. Differences between default values do not
+/// count, because some defaults depend on the machine's memory size.
 pub fn disagree(rows: &[Row<'_>]) -> bool {
     let values: BTreeSet<_> = rows.iter().map(|row| &row.setting.value).collect();
     values.len() > 1 && rows.iter().any(|row| row.setting.source != Source::Default)

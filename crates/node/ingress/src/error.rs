@@ -82,7 +82,9 @@ impl Cause {
                 503,
                 "the route's namespace or the client has used its share of the node's connections or streams",
             ),
-            Self::PasswordsBusy => ("passwords_busy", 503, "too many passwords are being checked"),
+            Self::PasswordsBusy => {
+                ("passwords_busy", 503, "too many password checks are in progress")
+            }
             Self::AuthService => ("auth_service", 500, "the authentication service failed"),
             Self::BufferFull => (
                 "buffer_full",

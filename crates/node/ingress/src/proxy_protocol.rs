@@ -17,7 +17,7 @@ const SIGNATURES: [&[u8]; 2] = [b"PROXY ", b"\r\n\r\n\0\r\nQUIT\n"];
 /// The maximum size of a header. This leaves ample room for the version 2 extensions that load
 /// balancers send.
 const MAX_HEADER_BYTES: usize = 4096;
-/// How long a header may take from its first byte.
+/// The time limit for receiving the rest of a header after its first byte has arrived.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often to check for the rest of a partly received signature. Waiting for readiness would not
 /// work, because a socket with peeked bytes is always readable.

@@ -64,7 +64,9 @@ pub fn judge(
 fn judge_one(found: &Found, binaries: &[&Binary], permissions: &Permissions) -> Verdict {
     let is_selected = found.target.is_selected(permissions.only);
     let without = |reason: String| match (is_selected, permissions.partial) {
-        (true, false) => Verdict::Blocked(format!("{reason} (--partial leaves it out)")),
+        (true, false) => {
+            Verdict::Blocked(format!("{reason} (pass --partial to skip this process)"))
+        }
         _ => Verdict::LeftOut(reason),
     };
     let status = match &found.status {
@@ -83,8 +85,8 @@ fn judge_one(found: &Found, binaries: &[&Binary], permissions: &Permissions) -> 
         (_, true, true) => Verdict::Current,
         (Some(idx), true, false) if is_selected => Verdict::Upgrade(idx),
         (_, _, false) => Verdict::Blocked(
-            "the process is on trial in an earlier upgrade. Wait until it has gone back to its \
-             previous binary."
+            "an earlier upgrade of this process has not been confirmed. Wait until the process has \
+             gone back to its previous binary."
                 .into(),
         ),
         _ if !is_selected => Verdict::LeftOut("not in --only".into()),

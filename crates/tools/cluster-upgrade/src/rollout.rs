@@ -51,11 +51,11 @@ impl Step<'_> {
 #[derive(Debug, thiserror::Error)]
 enum Failure {
     /// The cluster is unhealthy, which is not the new binary's fault.
-    #[error("stopped before {0}, because {1}")]
+    #[error("stopped before upgrading {0}, because {1}")]
     Unhealthy(String, Error),
     #[error("{0} refused: {1}")]
     Refused(String, Error),
-    #[error("{0} is back on its previous binary, because {1}. Its log says more")]
+    #[error("{0} is back on its previous binary, because {1}. See its log for details")]
     WentBack(String, String),
     #[error(
         "{0} did not return ({1}). If its machine is running, it goes back to its previous binary \
@@ -102,7 +102,7 @@ impl Rollout<'_> {
                 super::processes(n_upgraded)
             );
         }
-        println!("Taking the others back");
+        println!("Rolling back the processes that were already upgraded");
         let mut n_stuck = 0;
         for step in done.iter().rev() {
             progress.begin(&format!("{:width$}", step.target));
@@ -114,13 +114,13 @@ impl Rollout<'_> {
             };
             n_stuck += usize::from(problem.is_some());
             let result = problem
-                .map_or_else(|| step.before.version.clone(), |it| format!("not taken back: {it}"));
+                .map_or_else(|| step.before.version.clone(), |it| format!("not rolled back: {it}"));
             progress.end(&output::single_line(&result));
         }
         match n_stuck {
-            0 => bail!("{failure}. The others were taken back to their previous binary."),
+            0 => bail!("{failure}. The other processes were rolled back to their previous binary."),
             n => bail!(
-                "{failure}. In addition, {} could not be taken back to the previous binary.",
+                "{failure}. In addition, {} could not be rolled back to the previous binary.",
                 super::processes(n)
             ),
         }

@@ -1,5 +1,5 @@
-//! Refuses a downgrade to a release that ignores the cluster settings in the store, if any are set.
-//! Such a downgrade would silently end the cluster's backups or its OIDC logins.
+//! Refuses a downgrade if the cluster has settings in its store that the older release would
+//! ignore. Such a downgrade would silently turn off the cluster's backups or its OIDC logins.
 
 use std::collections::BTreeMap;
 
@@ -65,6 +65,6 @@ mod tests {
         ensure_none_is_set(&data).unwrap();
         data.insert("backup.to".into(), "/mnt/backups".into());
         let error = ensure_none_is_set(&data).unwrap_err().to_string();
-        assert!(error.contains("settings backup.to;"), "{error}");
+        assert!(error.contains("settings backup.to. Put"), "{error}");
     }
 }

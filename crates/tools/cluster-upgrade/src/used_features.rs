@@ -10,7 +10,7 @@ use crate::cluster::{Cluster, RETRY_TIMEOUT, retry};
 use crate::preparations::Affected;
 use crate::rollout::Step;
 
-/// The first release that has all of these features. Its development builds may lack some.
+/// The first release that has everything in `FEATURES`. Its development builds may lack some.
 const FIRST_VERSION: &str = "0.3.0";
 const NOTIFY_PREFIX: &str = "notify.";
 const NO_NOTIFICATIONS: &str = "sends no notifications. Run `kontiki config unset notify` to \

@@ -135,10 +135,10 @@ impl Containers {
             holder.extra_hosts.clear();
             started = self.replace(&holder).await;
         }
-        started.context("failed to start the container of the nodes' network")?;
+        started.context("failed to start the cluster's network container")?;
         let ended = || {
             format!(
-                "the container of the nodes' network has ended. See `docker logs {}`.",
+                "the cluster's network container has exited. See `docker logs {}`.",
                 holder.name
             )
         };

@@ -93,7 +93,7 @@ impl Delivery {
         let copy = CallersCopy::new(&caller.home, layout)?;
         let content = files::read(&layout.kubeconfig())?;
         let copied = caller.act(|| copy.write(&content));
-        let copy = copied.context("the user who called sudo did not get the kubeconfig")?;
+        let copy = copied.context("failed to copy the kubeconfig for the user who ran sudo")?;
         // Do not add the context to the copy itself, because the next start overwrites the copy.
         // That could happen if the copy is listed after files that do not exist.
         if listed.iter().position(|it| *it == copy).is_some_and(|idx| idx > 0) {
@@ -193,7 +193,7 @@ pub fn cluster_of_context(args: &KubeconfigArgs) -> Result<Layout> {
         ),
         [_] => Ok(found.remove(0)),
         [first, second, ..] => bail!(
-            "the context {name:?} fits both {} and {}. Choose one with --name or --data-dir.",
+            "the context {name:?} matches both {} and {}. Choose one with --name or --data-dir.",
             clusters::describe(first),
             clusters::describe(second)
         ),

@@ -1,11 +1,12 @@
 //! Reserves a cluster's networks and ports while it starts.
 //!
 //! Two clusters that start at the same time would otherwise choose the same ones. A network only
-//! looks used once a node has added its routes, and a port once a process listens on it.
+//! looks used once a node has added its routes, and a port only looks used once a process listens
+//! on it.
 //!
 //! A reservation is the name of an abstract Unix socket. Like routes and ports, such names are
 //! shared by all users of a network namespace. The kernel frees them even if the process is killed,
-//! so no cluster ever waits for a reservation.
+//! so a reservation is never left behind.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -17,8 +18,8 @@ use anyhow::{Result, bail};
 use crate::networks::{self, UsedNetworks};
 use crate::settings::{Settings, usual_ingress_ports};
 
-/// The number of attempts to choose networks or ports while other starting clusters keep taking
-/// them.
+/// How often to try choosing networks or ports. An attempt fails if another starting cluster has
+/// reserved the same ones.
 const MAX_ATTEMPTS: usize = 64;
 
 /// The reservations of one starting cluster. They end when this value is dropped.
@@ -69,8 +70,9 @@ impl Reservations {
     /// Keeps new clusters from choosing networks that overlap these.
     pub fn hold_networks(&mut self, pods: &str, services: &str) {
         for network in [pods, services].into_iter().flat_map(networks::overlapping_candidates) {
-            // Ignore a failure. These networks come from a flag or from the cluster's settings, so
-            // there are no others to choose.
+            // Continue even if another cluster has this reservation. Our networks are already
+            // fixed, for example by a flag or by the cluster's settings, so we cannot choose
+            // others.
             self.try_hold(&network.to_string());
         }
     }

@@ -1,8 +1,11 @@
 //! Asks machines for their state, and keeps the last answer of each machine.
 //!
-//! In a small cluster, each round of health checks asks all machines, so it shows their current
-//! state. In a large cluster, the machines take turns. A request continues in the background after
-//! its round has stopped waiting, so a slow machine does not delay the checks for long.
+//! A *round* is one run of all health checks. In a small cluster, each round asks all machines. In
+//! a large cluster, each round asks only one batch of machines, called a *turn*, and uses the
+//! earlier answers of the rest.
+//!
+//! A round waits only briefly for answers, so that a slow machine does not delay the checks for
+//! long. The request to that machine continues in the background.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,8 +30,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const WAIT: Duration = Duration::from_secs(5);
 /// How long a round waits for a machine whose last request has failed.
 const WAIT_AFTER_FAILURE: Duration = Duration::from_secs(1);
-/// All answers are discarded after this long without a round, for example because the replica was a
-/// follower.
+/// If no round has run for this long, all answers are discarded as outdated. This happens, for
+/// example, while the replica is not the leader.
 const MAX_IDLE: Duration = Duration::from_secs(60);
 
 /// How long it takes to ask this many machines in turn; zero if each round asks all.
@@ -39,7 +42,7 @@ pub(super) fn cycle(n_machines: usize) -> Duration {
     }
 }
 
-/// The trends of a machine's disks.
+/// Tracks how the free space on each disk of a machine changes over time.
 #[derive(Clone)]
 pub(super) struct Trends {
     origin: Instant,
@@ -117,7 +120,7 @@ impl<K: Ord + Clone, T: Send + Sync + 'static> Poller<K, T> {
         answers.filter_map(|(key, answer)| Some((key.clone(), answer?))).collect()
     }
 
-    /// Marks the machines that have waited longest as being asked, and returns them.
+    /// Returns the machines whose last request is longest ago, and marks them as being asked.
     fn next_turn(&self, keys: Vec<K>) -> Vec<(K, Arc<Mutex<Machine<T>>>)> {
         let mut state = self.state.lock();
         let now = Instant::now();

@@ -1,5 +1,6 @@
-//! Serves the requests of `kontiki notify` on any replica. Test notifications are sent by the
-//! leader.
+//! Serves the requests of `kontiki notify` on any replica. These requests send test notifications,
+//! or manage *silences*, which suppress the notifications about an object for a while. Test
+//! notifications are sent by the leader.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -74,8 +75,8 @@ impl Endpoint {
         Ok(response.to_string())
     }
 
-    /// Lists all silences. If the query names a namespace, lists only the silences of those objects
-    /// in it that the user may get.
+    /// Lists all silences. If the query names a namespace, lists only the silences in that
+    /// namespace, and only for objects that the user is allowed to read.
     async fn list(&self, context: &Context, query: Option<&str>) -> Result<Silences, Status> {
         let mut pairs = url::form_urlencoded::parse(query.unwrap_or_default().as_bytes());
         let namespace = pairs.find(|(name, _)| name == "namespace").map(|it| it.1.into_owned());
@@ -131,8 +132,8 @@ impl Endpoint {
         .await
     }
 
-    /// Checks that the user may use `verb` on the object. If it is not an API object, checks
-    /// `path_verb` on the path of the silences instead.
+    /// Checks that the user may use `verb` on the object. If the object is not an API object,
+    /// checks instead that the user may use `path_verb` on the URL `SILENCES_PATH`.
     async fn authorize(
         &self,
         context: &Context,
@@ -155,8 +156,8 @@ impl Endpoint {
         self.api.authorize_request(context, &info).await
     }
 
-    /// Checks that the object and the check of a target exist, because a misspelled target would
-    /// silence nothing.
+    /// Verifies that the object and the health check named in a target exist, because a misspelled
+    /// target would silence nothing.
     async fn ensure_exists(&self, Target { check, object }: &Target) -> Result<(), Status> {
         self.catch_up().await?;
         let ObjectRef { resource, namespace, name, .. } = object;
@@ -174,7 +175,7 @@ impl Endpoint {
         let Some(check) = check else {
             return Ok(());
         };
-        // A new leader knows no checks before its first round.
+        // The list is empty if a new leader has not run the checks yet. Accept any name then.
         let known = self.ask_leader(&CHECKS).await?;
         if !known.is_empty() && !known.contains(check) {
             let known = Vec::from_iter(known).join(", ");
@@ -218,7 +219,8 @@ impl Endpoint {
         let response = method.call(&*self.consensus, leader, &(), CALL_TIMEOUT).await;
         response.map_err(|error| match error {
             CallError::UnknownMethod(_) => unavailable(
-                "the leader's release sends no notifications. Upgrade the leader first.",
+                "the leader runs an earlier release without notifications. Upgrade the leader \
+                 first.",
             ),
             error => unavailable(format!("cannot ask the leader: {error}")),
         })

@@ -6,8 +6,8 @@ use kontiki_notifier::{Record as Sent, Silences};
 use kontiki_replication::{IfUndecodable, Record};
 use kontiki_state::Snapshot;
 
-// Notifications go on if one of these records cannot be decoded, because a repeated or unwanted
-// message does less harm than a missing one.
+// Notifications are still sent if one of these records cannot be decoded, because a repeated or
+// unwanted message does less harm than a missing one.
 pub(super) const SENT: Record<Sent> = Record::new("notifications", IfUndecodable::SetAside);
 pub(super) const SILENCES: Record<Silences> = Record::new("silences", IfUndecodable::SetAside);
 

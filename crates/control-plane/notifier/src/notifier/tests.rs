@@ -94,7 +94,7 @@ impl World {
         Self { start: Instant::now(), state: Mutex::new(state) }
     }
 
-    /// Runs a new leader from the stored record, until the steps are done.
+    /// Simulates a new leader that starts from the stored record and runs until `steps` completes.
     async fn lead(&self, config: &Config, steps: impl Future<Output = ()>) {
         let stored = self.state.lock().stored.clone();
         let notifier = Notifier::new(stored, "c", self.now_unix_ms());

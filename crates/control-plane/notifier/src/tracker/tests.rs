@@ -1,4 +1,4 @@
-//! Tests of the tracker, with a round of checks every ten seconds.
+//! Tests of the tracker, which gets a simulated health report every ten seconds.
 
 use kontiki_findings::Check;
 use kontiki_findings::container::CRASH_LOOP;
@@ -51,7 +51,8 @@ impl Leader {
         self.messages(destination).iter().map(describe).collect()
     }
 
-    /// What the destination `a` gets while these findings last for some time.
+    /// Reports these findings for `seconds`, and returns the messages that destination `a`
+    /// receives.
     fn run(&mut self, seconds: u64, findings: &[Finding]) -> Vec<String> {
         self.observe(seconds, &report(findings));
         self.deliver("a")
@@ -116,7 +117,8 @@ fn flapping_finding_must_stay_away_for_longer() {
     }
     assert_eq!(leader.run(240, &[]), NOTHING);
     assert_eq!(leader.run(10, &[]), [WEB_OVER]);
-    // Another fault of the same object is no flap.
+    // A finding with another reason does not count as flapping, so it is resolved after the usual
+    // time.
     let other = Finding { reason: ReasonName::received("NotReady"), ..workload("shop", "web", 0) };
     assert_eq!(leader.run(10, &[other]), [WEB]);
     assert_eq!(leader.run(40, &[]), [WEB_OVER]);

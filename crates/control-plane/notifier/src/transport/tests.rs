@@ -1,4 +1,4 @@
-//! Delivers to real servers on loopback: ntfy, Alertmanager and aiosmtpd.
+//! Tests of delivery to real servers on loopback: ntfy, Alertmanager and aiosmtpd.
 //!
 //! `scripts/test` installs them, and sets `KONTIKI_NTFY` and `KONTIKI_ALERTMANAGER`.
 
@@ -69,7 +69,7 @@ impl Server {
     async fn mail(encryption: &str) -> Self {
         let mut server = Self::prepare();
         let address = server.address;
-        // Debian's own Python, because another one on the PATH does not see its packages.
+        // Use Debian's Python. Another Python on the PATH would not find Debian's aiosmtpd package.
         let mut command = Command::new("/usr/bin/python3");
         command.args(["-c", include_str!("mail_server.py")]);
         command.args([&address.ip().to_string(), &address.port().to_string(), encryption, "."]);

@@ -38,7 +38,7 @@ pub type Lookups = KeyedSemaphore<String, MAX_LOOKUPS_PER_NAMESPACE>;
 enum Error {
     #[error("the authentication URL is invalid")]
     InvalidUrl,
-    #[error("the authentication URL needs external authentication itself")]
+    #[error("the authentication URL leads to a route that itself needs external authentication")]
     Loop,
     #[error("the Service or port in the authentication URL does not exist")]
     NoService,

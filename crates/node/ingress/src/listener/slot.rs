@@ -1,8 +1,8 @@
 //! Counts one connection against the connection quota of the listening port.
 //!
 //! A new connection belongs to no namespace, and is `Unrouted`. Once a request has matched a route,
-//! the connection counts against the namespace of its latest route, even while it is idle or
-//! upgraded.
+//! the connection counts against the namespace of the route that it matched last. This also applies
+//! while the connection is idle, or after an upgrade such as to WebSocket.
 
 use std::fmt;
 
@@ -38,7 +38,8 @@ impl Slot {
             State::Routed(share) => share.move_to(namespace),
             State::Unrouted(ticket) => match ticket.take_share(namespace) {
                 Some(taken) => taken.map(|share| *state = State::Routed(share)),
-                // The connection has been evicted, and its task is about to end.
+                // The connection has been evicted to make room for a newer connection, and its task
+                // is about to end.
                 None => return false,
             },
         };

@@ -22,7 +22,8 @@ pub struct StreamQuota(Mutex<Usage>);
 
 #[derive(Debug)]
 struct Usage {
-    /// An empty share for the connection's client, from which the namespaces' shares are created.
+    /// A share of the quota that reserves nothing and only identifies the connection's client. It
+    /// is the template for the share of each namespace.
     client: Share,
     n_free: u64,
     counted: Vec<Counted>,
@@ -46,7 +47,7 @@ pub enum StreamAdmission {
     Refused,
 }
 
-/// Counts as a stream until it is dropped.
+/// Represents one admitted stream. Dropping the permit releases the stream's place in the quota.
 pub struct StreamPermit {
     quota: Arc<StreamQuota>,
     /// `None` for one of the free streams.

@@ -3,8 +3,8 @@
 //!
 //! Unrouted connections may take three quarters of the capacity that routed connections leave.
 //! Beyond that, a new connection evicts the oldest unrouted connection of the client that has the
-//! most. Refusing the new connection instead would let silent connections from many addresses lock
-//! out all clients.
+//! most such connections. Refusing the new connection instead would let an attacker lock out all
+//! clients, by connecting from many addresses and sending nothing.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -20,7 +20,7 @@ use crate::metrics::count_refusal;
 /// There may be up to this many unrouted connections for each free slot of the port.
 const MULTIPLE_OF_FREE: u64 = 3;
 
-/// Who has opened a connection.
+/// Who has opened a connection. Connections are grouped by holder to choose which one to evict.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Holder {
     /// Any of a namespace's pods on this node.
@@ -59,7 +59,8 @@ pub struct Key {
     id: u64,
 }
 
-/// Keeps a connection in the table of unrouted connections until it is dropped.
+/// A connection's entry in the table of unrouted connections. Dropping the ticket removes the
+/// entry.
 pub struct Ticket {
     unrouted: Arc<Unrouted>,
     pub key: Key,
@@ -100,7 +101,8 @@ impl Unrouted {
         }
     }
 
-    /// Removes the next connection to evict, unless there is room for one more.
+    /// Removes and returns the next connection to evict. Returns `None` if there is already room
+    /// for a new connection.
     fn take_excess(&self) -> Option<Entry> {
         let mut table = self.table.lock();
         let free_afterwards = self.capacity.saturating_sub(self.quota.used() + 1);

@@ -134,7 +134,7 @@ async fn pod_of_a_tcp_route_gets_only_what_follows_the_header() {
     }
 }
 
-/// curl connects from an address of its own, which its header names.
+/// curl connects from 127.0.0.9 and puts that address into its PROXY protocol header.
 #[cfg(system_tests)]
 #[tokio::test]
 async fn header_of_curl_is_accepted_before_http_and_tls() {

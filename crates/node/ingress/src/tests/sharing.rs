@@ -81,8 +81,9 @@ async fn silent_connections_of_one_namespace_evict_only_their_own() {
     proxy.set_local_pods(pods.chain([([127, 0, 0, 2].into(), "blue".into())]).collect());
     let mut routed = connect_from(10, address).await;
     assert!(is_blue_served(&mut routed).await);
-    // These two connections are the oldest, and their pod has more than any single pod of the
-    // flood. They must survive, because the flood's pods count together.
+    // These two connections are the oldest, and their pod in `blue` has more connections than any
+    // single pod in `red`. They must not be evicted, because the connections of all pods in a
+    // namespace are counted together.
     let slow = [connect_from(2, address).await, connect_from(2, address).await];
     let mut flood = Vec::new();
     for host in red_pods {
@@ -111,7 +112,7 @@ async fn tcp_session_is_not_evicted() {
     }
 }
 
-/// Starts a pod whose responses have a head and never end.
+/// Starts a pod that sends the headers of each response, but never the body.
 async fn stalling_pod() -> SocketAddr {
     let (pod, address) = listen().await;
     spawn(TaskKind::Listener, async move {
@@ -146,7 +147,7 @@ async fn open_streams(sender: &SendRequest<Bytes>, host: &str) -> Vec<Response<h
 async fn streams_of_one_namespace_leave_room_for_another() {
     let capacities = Capacities { streams: 128, ..Capacities::default() };
     let (_, address) = two_teams(capacities, stalling_pod().await).await;
-    // One connection carries both namespaces' requests, as that of a load balancer does.
+    // One connection carries both namespaces' requests, as a connection from a load balancer would.
     let sender = connect_h2c(address).await;
     let red = open_streams(&sender, "red.io").await;
     let blue = open_streams(&sender, "blue.io").await;

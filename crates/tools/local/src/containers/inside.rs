@@ -98,7 +98,8 @@ impl Placement {
             return Ok(host);
         }
         bail!(
-            "nodes need the Docker Engine to listen on a Unix socket too, such as {DEFAULT_DOCKER_HOST} on its own machine"
+            "nodes need the Docker Engine to listen on a Unix socket too, such as \
+             {DEFAULT_DOCKER_HOST} on the machine where the engine runs"
         )
     }
 
@@ -225,7 +226,7 @@ async fn connect_to_network() -> Result<UnixStream> {
     let policy = Policy::attempts(SOCKET_ATTEMPTS).with_delay(SOCKET_RETRY_PAUSE);
     retry(policy, |_| true, || UnixStream::connect(&path))
         .await
-        .context("the container of the nodes' network does not respond")
+        .context("the cluster's network container does not respond")
 }
 
 #[cfg(test)]

@@ -18,8 +18,8 @@ use crate::settings::Settings;
 /// The first line of a copy. It identifies the copy even after the cluster's CAs have changed.
 const HEADER: &str = "# Written by `kontiki start`, and removed by `kontiki delete`.\n";
 
-/// The copy for one cluster. Create this value as root, because it reads the cluster's files. Call
-/// its methods with the rights of the user who called sudo.
+/// The copy for one cluster. Call `new` as root, because it reads the cluster's files. Call the
+/// other methods with the rights of the user who called sudo.
 pub struct CallersCopy {
     paths: [PathBuf; 2],
     /// The cluster's original kubeconfig. It is `None` if that file is damaged, which must not
@@ -39,7 +39,7 @@ impl CallersCopy {
         Ok(Self { paths: paths(home, &name), own: kubeconfig::read(&layout.kubeconfig()).ok() })
     }
 
-    /// The path of the existing copy.
+    /// Returns the path of the copy, if a copy exists.
     pub fn find(&self) -> Option<PathBuf> {
         self.paths.iter().find(|path| self.is_copy(path)).cloned()
     }
@@ -71,7 +71,8 @@ impl CallersCopy {
     }
 }
 
-/// Returns the paths that the copy for a context may have. The usual path comes first.
+/// Returns the two possible paths of the copy for a kubeconfig context: the usual path, and a
+/// fallback for when another cluster's file is already there.
 pub fn paths(home: &Path, context: &str) -> [PathBuf; 2] {
     shared::possible_names(context).map(|name| home.join(format!(".kube/{name}.yaml")))
 }

@@ -44,7 +44,7 @@ pub fn add(files: &[PathBuf], own: &Path, context: &str) -> Result<Option<(Strin
     let _locks = acquire_locks(target).with_context(not_added)?;
     let name = choose_name(files, own, context).with_context(not_added)?;
     let is_added = shared::add_as(&resolve(target), own, &name).with_context(not_added)?;
-    ensure!(is_added, "{}: another cluster there has the name {name}", not_added());
+    ensure!(is_added, "{}: another cluster in that file has the name {name}", not_added());
     Ok(Some((name, target.clone())))
 }
 
@@ -80,7 +80,8 @@ pub fn ensure_current(files: &[PathBuf], target: &Path, own: &Path, context: &st
         };
         ensure!(
             !is_hidden,
-            "kubectl still uses the cluster of {}, which comes first in KUBECONFIG and cannot be changed",
+            "kubectl still uses the cluster from {}, because that file comes first in KUBECONFIG \
+             and cannot be changed",
             file.display()
         );
     }

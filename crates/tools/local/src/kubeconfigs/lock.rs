@@ -18,8 +18,8 @@ pub struct Lock(PathBuf);
 
 impl Lock {
     /// Waits for the lock of a file. Returns `None` if the file's directory is read-only. That is
-    /// not an error: no program can replace or lock a file there, and the file may be a link to a
-    /// writable file elsewhere.
+    /// not an error: no other program can take the lock either, and the file may still be editable
+    /// if it is a symlink into another directory.
     pub fn acquire(file: &Path, timeout: Duration) -> Result<Option<Self>> {
         let mut path = file.as_os_str().to_owned();
         path.push(".lock");

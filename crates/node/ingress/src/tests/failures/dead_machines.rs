@@ -32,7 +32,8 @@ async fn hanging_connect_is_overtaken_and_its_endpoint_ejected() {
         };
         assert_eq!(status, 200);
     }
-    // The clock stands still now, so a request for the dead endpoint would never end.
+    // The paused clock is no longer advanced, so no timeout can fire. These requests would hang if
+    // they were still sent to the dead endpoint.
     for _ in 0..4 {
         assert_eq!(send(site.address, request("POST", "a.io", "/"), "x").await.0, 200);
     }

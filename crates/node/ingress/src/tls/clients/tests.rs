@@ -10,8 +10,8 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::*;
 
-/// Creates the certificates. The two CAs have the same name. OpenSSL 3.0 creates version 1 if a
-/// certificate has no extensions.
+/// A shell script that creates the certificates. The two CAs have the same name. OpenSSL 3.0
+/// creates an X.509 version 1 certificate if no extensions are given.
 const SCRIPT: &str = r#"
 new() { openssl req -newkey ec -pkeyopt "ec_paramgen_curve:$2" -nodes -subj "/CN=$3" -keyout "$1.key" $4; }
 sign() { new "$1" "$2" client | openssl x509 -req -days 2 -CA "$3.crt" -CAkey "$3.key" -out "$1.crt" $4; }

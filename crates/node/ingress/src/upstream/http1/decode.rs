@@ -57,7 +57,7 @@ impl Decoder {
                     input.advance(2);
                     *self = if *self == Self::ChunkEnd { Self::ChunkSize } else { Self::Ended };
                 }
-                Self::ChunkEnd => return Err(invalid("a chunk is longer than its size")),
+                Self::ChunkEnd => return Err(invalid("a chunk is longer than its declared size")),
                 Self::Trailers => {
                     let trailers = take_trailers(input)?;
                     if trailers.is_some() {

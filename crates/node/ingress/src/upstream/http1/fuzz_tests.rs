@@ -1,5 +1,5 @@
-//! Fuzzes the HTTP/1 client. It parses tenants' responses, and a panic would end the node's traffic
-//! process.
+//! Fuzzes the HTTP/1 client. The client parses untrusted responses from pods, and a panic would end
+//! the process that proxies the node's traffic.
 
 use bytes::{Bytes, BytesMut};
 use http::header::CONTENT_LENGTH;
@@ -51,7 +51,7 @@ const TOKENS: &[&str] = &[
     "HTTP/1.1 102\r\n\r\n",
 ];
 
-/// What the client gets of a body.
+/// The result of decoding a body.
 #[derive(Debug, Default, PartialEq)]
 struct Body {
     data: Vec<u8>,
@@ -70,8 +70,8 @@ struct Response {
 }
 
 /// Parses a response that arrives in the given reads. Returns `None` if the head is invalid or
-/// incomplete. The two cases are not distinguished, because the reads decide how early an invalid
-/// head is recognized.
+/// incomplete. The two cases are not distinguished, because how early the parser detects an invalid
+/// head depends on how the input is split into reads.
 fn read_response<'a>(
     is_head_request: bool,
     reads: impl IntoIterator<Item = &'a [u8]>,
