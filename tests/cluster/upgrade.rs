@@ -42,7 +42,7 @@ async fn failed_upgrade_takes_the_whole_cluster_back() {
     new.sabotage("gateway trial crash");
     let output = new.fail_to_upgrade(&cluster, &["--snapshot", "before"]);
     assert_contains(&output, "ended (exit status: 3)");
-    assert_contains(&output, "The others were taken back");
+    assert_contains(&output, "The other processes were rolled back");
     assert!(!new.runs_as(&cluster, "server-1"));
     assert_eq!(cluster.process("server-1").pid(), pid);
     wait_for_readyz(&gateway.client()).await;
