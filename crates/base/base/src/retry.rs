@@ -41,8 +41,8 @@ impl Policy {
         Self { limit: Limit::Attempts(max_attempts), delay: Delay::None }
     }
 
-    /// Waits for `interval` between attempts. Gives up after the first attempt that fails when
-    /// `timeout` has already passed. The timeout does not interrupt a running attempt.
+    /// Waits for `interval` between attempts. Once `timeout` has passed, the next failure ends
+    /// the retries. The timeout does not interrupt a running attempt.
     pub const fn within(timeout: Duration, interval: Duration) -> Self {
         Self { limit: Limit::Time(timeout), delay: Delay::Fixed(interval) }
     }

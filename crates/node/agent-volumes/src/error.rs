@@ -37,9 +37,9 @@ pub enum Error {
     #[error("{0} \"{1}\" references non-existent key: {2}")]
     MissingKey(&'static str, String, String),
     #[error(
-        "the pod's volumes would exceed the size of its ConfigMaps and Secrets by more than {0} \
-         MiB. Instead of using the same object in several volumes, mount one volume several \
-         times, or select keys with `items`."
+        "the pod uses the same ConfigMaps or Secrets in several volumes, and the extra copies \
+         would take more than {0} MiB. Mount one volume several times instead, or select keys with \
+         `items`."
     )]
     ProjectionTooLarge(usize),
     #[error("no container {0:?}")]

@@ -7,10 +7,11 @@
 //! The node probes the other node in rounds. Each round sends one ping through the tunnel, and one
 //! ping directly to the internal address. The replies move the tunnel between these states:
 //!
-//! ```text
-//!  Private ◀─ the tunnel works ─ Internal ── nothing answers ──▶ External
-//!                                    ▲── the tunnel stays silent, or the internal address answers
-//! ```
+//! | from | to | when |
+//! |---|---|---|
+//! | `Internal`, which is still being tried | `Private`, which is final | the tunnel works |
+//! | `Internal` | `External` | neither ping is answered |
+//! | `External` | `Internal` | the tunnel stays silent, or the internal address answers |
 
 use std::net::Ipv4Addr;
 

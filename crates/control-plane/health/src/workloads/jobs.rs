@@ -22,9 +22,8 @@ use super::trouble::{SLOW_HOLD_MS, Trouble};
 
 /// The maximum number of Jobs that are read for one CronJob. The newest Jobs are chosen.
 const MAX_JOBS: usize = 20;
-/// A scheduled run can be blocked because the previous Job is still running. The notification about
-/// that waits until the following run is due. This constant limits the wait for CronJobs that run
-/// rarely.
+/// If a run is blocked because the previous Job is still running, the notification is delayed until
+/// the next run is due. If the CronJob runs rarely, this constant caps that delay.
 const MAX_BLOCKED_MS: u64 = 3_600_000;
 
 pub(super) fn examine_job(round: &Round<'_>, object: &Object) -> Result<Option<Finding>> {
