@@ -37,7 +37,7 @@ pub async fn explain(reader: &Reader<'_>, cron_job: &CronJob) -> Result<Explanat
         Err(error) => explanation.causes.push(cron_job::invalid_schedule(&error.to_string())),
         Ok(_) if spec.suspend == Some(true) => explanation
             .causes
-            .push(Cause::new("It is suspended.").remedy("The CronJob is suspended.")),
+            .push(Cause::new("The CronJob is suspended.").remedy("Set `spec.suspend` to false.")),
         Ok(schedule) => match next_run_ms(cron_job, &schedule, reader.now_ms) {
             None => explanation.causes.push(cron_job::never_due(cron_job)),
             Some(next_ms) => {
