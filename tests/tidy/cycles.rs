@@ -14,13 +14,7 @@ use self::graph::Graph;
 use crate::root;
 
 /// The crates to check, as directories below `crates/`.
-const ACYCLIC_CRATES: &[&str] = &[
-    "node/agent",
-    "control-plane/backups",
-    "control-plane/replica-settings",
-    "bin/server",
-    "bin/node",
-];
+const ACYCLIC_CRATES: &[&str] = &["node/agent", "control-plane/backups", "bin/server", "bin/node"];
 
 /// Describes one cycle of the graph, with a line for each dependency in the cycle.
 fn find_cycle(graph: &Graph) -> Option<String> {

@@ -11,10 +11,9 @@ use anyhow::{Result, bail};
 use kontiki_backup_store::{is_forbidden, is_not_found};
 use kontiki_replication::SharedReplica;
 use kontiki_volume_backup::api::SnapshotVerification;
-use serde::{Deserialize, Serialize};
 
 use crate::name::BackupName;
-use crate::record::{self, Record};
+use crate::record::{self, Catalog, Entry, Record};
 use crate::store::{Checksum, Store};
 
 /// The name under which the catalog is stored in the cluster. The catalog is separate from the main
@@ -23,31 +22,6 @@ pub(crate) const RECORD: &str = "backup-catalog";
 /// The catalog keeps this many snapshots. Older snapshots are no longer checked.
 const MAX_ENTRIES: usize = 1000;
 const MISSING: &str = "is missing";
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub(crate) struct Catalog {
-    /// From the oldest to the newest.
-    entries: Vec<Entry>,
-    /// The destination directory, if it is known to be shared by the replicas. That is known once a
-    /// replica has seen another replica's snapshot in the directory. Until then, each replica may
-    /// have a local directory with that path.
-    shared_folder: Option<String>,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct Entry {
-    location: String,
-    replica: String,
-    /// `None` if the replica's release recorded no checksums.
-    checksum: Option<Checksum>,
-    /// When the file's checksum was last verified, given as the number of the newest backup at that
-    /// time.
-    read_at: u64,
-    /// Set once damage is found, so that the schedule reports a damaged file only once.
-    is_damaged: bool,
-}
 
 /// The message for a destination or a repository that has lost all its backups.
 pub(crate) fn emptied(location: &str) -> String {

@@ -14,7 +14,7 @@ use kontiki_replication::{IfUndecodable, SharedReplica, Undecodable};
 use kontiki_state::Revision;
 use serde::{Deserialize, Serialize};
 
-use crate::catalog::Catalog;
+use crate::store::Checksum;
 
 /// The name of the record for the snapshots of the cluster. Each PersistentVolumeClaim with a local
 /// volume has a separate record of the same type.
@@ -70,6 +70,33 @@ pub(crate) struct Failure {
     pub(crate) unix_ms: u64,
     pub(crate) replica: String,
     pub(crate) message: String,
+}
+
+/// The snapshots that the destination should have.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Catalog {
+    /// From the oldest to the newest.
+    pub(crate) entries: Vec<Entry>,
+    /// The destination directory, if it is known to be shared by the replicas. That is known once a
+    /// replica has seen another replica's snapshot in the directory. Until then, each replica may
+    /// have a local directory with that path.
+    pub(crate) shared_folder: Option<String>,
+}
+
+/// One snapshot in the catalog.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Entry {
+    pub(crate) location: String,
+    pub(crate) replica: String,
+    /// `None` if the replica's release recorded no checksums.
+    pub(crate) checksum: Option<Checksum>,
+    /// When the file's checksum was last verified, given as the number of the newest backup at that
+    /// time.
+    pub(crate) read_at: u64,
+    /// Set once damage is found, so that the schedule reports a damaged file only once.
+    pub(crate) is_damaged: bool,
 }
 
 impl Record {
