@@ -118,7 +118,7 @@ async fn only_administrators_upgrade_and_only_where_it_is_turned_on() {
     as_master.metadata_mut().insert("impersonate-group", "system:masters".parse().unwrap());
     assert_contains(
         upgrades.list_processes(as_master).await.unwrap_err().message(),
-        "impersonation",
+        "impersonating",
     );
     let stream = upgrades.serve_requests(futures::stream::pending()).await;
     assert_eq!(stream.unwrap_err().code(), Code::PermissionDenied);

@@ -130,7 +130,7 @@ async fn both_copies_are_allocated_grown_and_deleted_with_their_claim() {
         .await
     };
     request("huge", "1Ei").await;
-    described("huge", "node node-1 cannot create the volume: it needs").await;
+    described("huge", "node node-1 cannot create the volume: the volume needs").await;
     request("db", "300Mi").await;
     assert_eq!(complete_standby(&cluster, "default/db").await["node"], "node-2");
     request("db", "400Mi").await;

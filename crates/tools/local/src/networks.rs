@@ -188,7 +188,7 @@ mod tests {
         assert_eq!(services, "10.98.0.0/16");
         for (pods, expected) in [
             ("192.168.0.0/16", "contains the network 192.168.1.0/24"),
-            ("10.0.0.0/8", "choose one with --service-cidr"),
+            ("10.0.0.0/8", "choose a network with --service-cidr"),
             ("10.1.0.0", "invalid --cluster-cidr"),
         ] {
             let error = used.choose(Some(pods), None).unwrap_err().to_string();

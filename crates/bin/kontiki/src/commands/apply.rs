@@ -55,7 +55,7 @@ pub async fn run(args: Args) -> Result<()> {
     };
     if !written.is_empty() {
         written.identify_cluster(&objects).await;
-        eprintln!("To undo this apply: {}", undo_command(&written, &args.kubeconfig)?);
+        eprintln!("To take this back: {}", undo_command(&written, &args.kubeconfig)?);
     }
     result
 }

@@ -80,8 +80,9 @@ fn reference_has_the_cluster_settings_and_their_defaults() {
         page.replace_range(start..end, &settings_table(group));
     }
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
-        std::fs::write(root.join("docs/reference/configuration.md"), page).unwrap();
+        let pages =
+            std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/reference");
+        std::fs::write(pages.join("configuration.md"), page).unwrap();
     } else {
         assert!(page == PAGE, "configuration.md is outdated; run this test with UPDATE_GOLDEN=1");
     }

@@ -348,7 +348,7 @@ mod tests {
             assert_eq!(events.len(), 1);
             let event: Value = serde_json::from_slice(&events[0]).unwrap();
             let message = event["message"].as_str().unwrap();
-            assert!(message.contains("from key BINARY of Secret binary;"), "{message}");
+            assert!(message.contains("from key BINARY of Secret binary."), "{message}");
         }
     }
 }

@@ -159,7 +159,7 @@ mod tests {
         for (from, to, reason) in [
             ("kontiki-keyring 1", "kontiki-keyring 2", "first line"),
             ("rotation 4", "rotation x", "line 2: not a number"),
-            ("settled", "sattled", "line 3: written by a newer build"),
+            ("settled", "sattled", "line 3: the line is invalid"),
             ("0202", "0203", &format!("line 4: the secret is not that of key {id}")),
             ("0202", "02zz", "64 hex digits"),
             (" 6\n", " 6 7\n", "expected `key ID"),

@@ -80,7 +80,7 @@ fn keys_that_cannot_take_effect_are_refused_by_name() {
         ("[server\n", "line 1"),
         ("[node-1]\nlog = 'warn'", "unknown section [node-1]"),
         ("[server]\nevent-tll = '1m'", r#"[server]: unknown key "event-tll""#),
-        ("[agent]\nlan_access = false", "did you mean lan-access?"),
+        ("[agent]\nlan_access = false", "Did you mean lan-access?"),
         ("[server]\nlan-access = false", "lan-access belongs below [agent]"),
         ("[agent]\nimage-gc = 'never'", "`off` in `image-gc`"),
         ("[agent]\neviction-hard = 5", "eviction-hard"),
