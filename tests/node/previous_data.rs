@@ -52,12 +52,15 @@ async fn pods_volumes_and_backups_outlast_an_upgrade() {
     cluster.run_ok(&["snapshot", "save", &snapshot]);
     let before = containers(&cluster).await;
 
+    let old_version = cluster.run_ok(&["--version"]);
     cluster.binary = kontiki_binary();
     if has_upgrade && previous_binary().is_some() {
         kubectl.apply(&format!("---\n{DRIVER}")).await.unwrap();
+        // Only an upgrade from before 0.3.0 changes what this CSIDriver does, and warns about it.
+        let is_before_0_3 = old_version.contains(" 0.2.");
         let output =
             cluster.run_ok(&["upgrade", cluster.binary.to_str().unwrap(), "--no-snapshot"]);
-        assert!(output.contains("csidrivers/a.test"), "{output}");
+        assert_eq!(output.contains("csidrivers/a.test"), is_before_0_3, "{output}");
     } else {
         cluster.restart_server(1).await;
         cluster.reconfigure_node("node-1", |_| {}).await;
