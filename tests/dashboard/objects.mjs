@@ -146,7 +146,7 @@ export async function configMapsAndClaimsShowTheirUsers({ open }) {
   await see(page.getByRole('main'), 'Pending', '1Mi requested', 'reader');
 
   await confirm(page, 'Delete', async (dialog) => {
-    await see(dialog, 'all data on it');
+    await see(dialog, 'all its data');
     assert.ok(await button(dialog, 'Delete').isDisabled());
     await dialog.getByLabel('Type its name').fill('files');
   });
