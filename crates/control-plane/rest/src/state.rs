@@ -37,6 +37,8 @@ pub struct RestOptions {
     pub notifications: Option<AuthorizingHandler>,
     /// Serves the paths below `/images`, and sets its own limits on the size and time of uploads.
     pub images: Option<AuthorizingHandler<Body>>,
+    /// Serves `/releases` and the paths below it.
+    pub releases: Option<AuthorizingHandler>,
     /// Serves `/volumebackups` and the paths below it.
     pub volume_backups: Option<PathHandler>,
     /// Serves `GET /settings`.
@@ -51,6 +53,7 @@ pub struct AppState {
     pub checks: Vec<Check>,
     pub notifications: Option<AuthorizingHandler>,
     pub images: Option<AuthorizingHandler<Body>>,
+    pub releases: Option<AuthorizingHandler>,
     pub volume_backups: Option<PathHandler>,
     pub settings: Option<PathHandler>,
     pub findings: Option<Arc<dyn FindingsSource>>,
@@ -68,6 +71,7 @@ impl AppState {
             checks: options.checks,
             notifications: options.notifications,
             images: options.images,
+            releases: options.releases,
             volume_backups: options.volume_backups,
             settings: options.settings,
             findings: options.findings,

@@ -14,7 +14,7 @@ use crate::handlers::{aggregation, findings, history, metrics, resource};
 use crate::routing::query::Query;
 use crate::routing::route::{ParsedRequest, Route};
 use crate::routing::{path, request_info};
-use crate::state::{AppState, PathHandler};
+use crate::state::{AppState, AuthorizingHandler, PathHandler};
 use crate::{discovery, health};
 
 /// Handles a request that has passed authentication and flow control.
@@ -90,7 +90,12 @@ async fn serve_non_resource(
                 return result;
             }
         }
-        Route::Notifications => return serve_notifications(state, context, request).await,
+        Route::Notifications => {
+            return delegate_authorization(state.notifications.as_ref(), context, request).await;
+        }
+        Route::Releases => {
+            return delegate_authorization(state.releases.as_ref(), context, request).await;
+        }
         Route::Images => return serve_images(state, context, request).await,
         // Malformed requests are rejected for everyone. Whether a resource exists is only revealed
         // to users who would be allowed to read it.
@@ -127,14 +132,14 @@ fn delegate(handler: Option<&PathHandler>, request: Request) -> Result<Response,
     }
 }
 
-/// Serves the paths below `/notifications`. The handler authorizes the request itself, because the
-/// right to silence a finding depends on the finding's object.
-async fn serve_notifications(
-    state: &AppState,
+/// Like [`delegate`], for a handler that authorizes the request itself. The right to silence a
+/// finding depends on the finding's object, and the right to make a release on its namespace.
+async fn delegate_authorization(
+    handler: Option<&AuthorizingHandler>,
     context: Context,
     request: Request,
 ) -> Result<Response, Status> {
-    let Some(handler) = &state.notifications else {
+    let Some(handler) = handler else {
         return not_found();
     };
     let (head, content) = request.into_parts();
@@ -217,6 +222,7 @@ async fn document(
         | Route::Settings
         | Route::Notifications
         | Route::Images
+        | Route::Releases
         | Route::Invalid(_)
         | Route::Unknown => not_found(),
     }

@@ -32,6 +32,8 @@ pub enum Route {
     Notifications,
     /// The paths below `/images`: the images that the cluster keeps.
     Images,
+    /// `/releases` and the paths below it: the releases of projects, and their locks.
+    Releases,
     /// `/api`: versions of the core group.
     CoreVersions,
     /// `/apis`: all other groups.
@@ -198,6 +200,7 @@ fn route(kinds: &Kinds, path: &str) -> Route {
         }
         ["notifications", _] => Route::Notifications,
         ["images", _, ..] => Route::Images,
+        ["releases", ..] => Route::Releases,
         ["volumebackups", ..] => Route::VolumeBackups,
         ["openapi", "v3", "api", version] => openapi(kinds, "", version),
         ["openapi", "v3", "apis", group, version] => openapi(kinds, group, version),
