@@ -24,6 +24,8 @@ const ROOT_CA_DESCRIPTION: &str = "Contains a CA bundle that can be used to veri
 const EXTENSIONS: &str = "extension-apiserver-authentication";
 /// The namespace of the ConfigMap for aggregated API servers.
 const EXTENSIONS_NAMESPACE: &str = "kube-system";
+/// The internal record that changes with each step of a CA rotation.
+const ROTATION_RECORD: &str = "authorities";
 
 pub struct CaPublisher;
 
@@ -36,8 +38,7 @@ impl Controller for CaPublisher {
         watches![
             NAMESPACES => own_key,
             CONFIG_MAPS => if_published,
-            // Changes with each step of a CA rotation.
-            CONFIGURATION => |view, _| view.keys(NAMESPACES),
+            CONFIGURATION => if_rotation,
         ]
     }
 
@@ -59,6 +60,10 @@ impl Controller for CaPublisher {
         }
         Ok(plan)
     }
+}
+
+fn if_rotation(view: &View<'_>, record: &Object) -> Vec<WorkKey> {
+    if &*record.key.name == ROTATION_RECORD { view.keys(NAMESPACES) } else { Vec::new() }
 }
 
 fn if_published(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
