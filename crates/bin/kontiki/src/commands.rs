@@ -30,7 +30,8 @@ pub mod logs;
 pub mod member;
 pub mod notify;
 pub mod plan;
-pub mod retire;
+pub mod releases;
+mod retire;
 pub mod sample;
 pub mod server;
 pub mod snapshot;
@@ -112,6 +113,8 @@ enum Command {
     Diff(diff::Args),
     /// Restore an earlier version of an object, even if it was deleted
     Undo(undo::Args),
+    /// List the releases of projects, show one, or compare two
+    Releases(releases::Args),
     /// Run a Compose file on the cluster
     Compose(kontiki_compose::command::Args),
     /// Print a sample manifest
@@ -209,6 +212,7 @@ impl Cli {
             Command::History(args) => block_on(history::run(args)),
             Command::Diff(args) => block_on(diff::run(args)),
             Command::Undo(args) => block_on(undo::run(args)),
+            Command::Releases(args) => block_on(releases::run(args)),
             Command::Compose(args) => block_on(kontiki_compose::command::run(args)),
             Command::Sample(args) => {
                 sample::run(&args);

@@ -28,8 +28,8 @@ const GROUPS: [(&str, &[&str]); 5] = [
     (
         "Applications",
         &[
-            "plan", "apply", "compose", "import", "image", "volume", "history", "diff", "undo",
-            "sample",
+            "plan", "apply", "compose", "releases", "import", "image", "volume", "history", "diff",
+            "undo", "sample",
         ],
     ),
     (

@@ -19,6 +19,7 @@ mod outages;
 mod process;
 mod promotion;
 mod readiness;
+mod releases;
 mod renew;
 mod runtime;
 mod standby_volumes;
@@ -198,6 +199,7 @@ impl Replica {
             );
             options.map(|options| kontiki_controller_manager::start(consensus.clone(), options))
         })?;
+        let supervising = releases::run(consensus.clone(), rest.clone());
         let joins = authority::JoinService::new(&config, &consensus, &api, authorities.clone())?;
         let routers = all_routers(
             rest,
@@ -251,6 +253,7 @@ impl Replica {
             spawn(TaskKind::Housekeeping, settings.follow()),
             spawn(TaskKind::Housekeeping, volumes.run()),
             spawn(TaskKind::Housekeeping, standbys),
+            spawn(TaskKind::Housekeeping, supervising),
             checks.run(|| spawn(TaskKind::Housekeeping, health.clone().run_checks())),
             spawn(TaskKind::Housekeeping, health.run_notifications()),
             spawn(TaskKind::Housekeeping, trimming),
@@ -315,6 +318,7 @@ fn rest(
         checks: readiness::checks(consensus, contact.clone()),
         notifications: Some(notifications_handler(&shared, api)),
         images: Some(images::handler(images, api)),
+        releases: Some(releases::handler(consensus, api)),
         volume_backups: Some(volumes.clone().handler()),
         settings: Some(settings.clone().handler()),
         findings: Some(findings.clone()),

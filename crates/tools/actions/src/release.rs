@@ -1,41 +1,63 @@
-//! Implements `--rollback-on-failure`: applies a release, waits for its rollout, and rolls it back
-//! if it fails. A release is the set of writes that one `apply` or `compose up` makes.
+//! Makes releases. A release is the set of writes that one `apply`, `compose up` or `undo` makes.
+//! The command takes the project's [`Lock`], and the cluster records the release (`recording`).
+//!
+//! With `--rollback-on-failure`, a release waits for its rollout, and is rolled back if that fails:
 //!
 //! ```text
 //! apply, and watch the rollouts ─┬─ all are healthy ─▶ success
 //!                                └─ error, failure or signal ─▶ explain ─▶ undo ─▶ wait ─▶ error
 //! ```
-//! The caller applies its objects through [`Release::client`], which records each write. The
-//! rollback therefore covers everything that the caller has changed.
+//! The caller applies its objects through [`Release::client`], which notes each write in a journal.
+//! The rollback therefore covers everything that the caller has changed. If the command disappears,
+//! the cluster runs the rest (`takeover`).
 
+mod back;
+mod contents;
+mod handover;
 mod hold;
+mod jobs;
 mod journal;
+mod lock;
+mod recording;
+pub mod records;
+mod restore;
 mod retry;
 mod rollout;
 mod stale;
+mod takeover;
 #[cfg(test)]
 mod tests;
 mod watch;
 
 use std::cell::Cell;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
-use kontiki_client::api::Transport;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_client::objects::ObjectClient;
 use kontiki_io::signal::shutdown_signal;
+use kontiki_releases::{Outcome, Stage};
 use serde_json::Value;
 use tokio::sync::Notify;
 
+pub use self::back::WayBack;
+pub use self::contents::{Contents, Entry, configuration};
+pub use self::handover::late_deletion_rank;
+pub use self::jobs::{is_running_job, job_output, wait_for_job};
 use self::journal::Journal;
+pub use self::lock::{Interrupted, LOCK_TIMEOUT_SECONDS, Lock, LockOptions};
+use self::recording::Log;
+pub use self::recording::Scope;
+pub use self::records::Project;
 pub use self::retry::MAX_OUTAGE;
 use self::retry::Retrying;
 pub use self::rollout::is_current_pod;
+pub use self::takeover::{Abandoned, end_abandoned};
 use self::watch::{Failure, Mode, POLL_INTERVAL, Subject, Watcher};
 use crate::apply::target;
-use crate::undo::{ApplyId, Changed, ReleaseUndoer, RollbackOutcome, RollbackStep};
+use crate::undo::{ApplyId, Changed};
 use crate::workload::is_workload;
 
 /// The default timeout for the rollout of each workload.
@@ -48,6 +70,17 @@ const MIN_RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 /// cluster's objects and logs.
 pub type Report<'a> = &'a dyn Fn(&str);
 
+/// What becomes of the changes of a release that does not succeed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OnFailure {
+    /// The changes stay, even if the command disappears halfway. Docker Compose behaves like this.
+    Leave,
+    /// The changes stay if the release fails. If the command disappears before it has written all
+    /// objects, the cluster rolls them back.
+    Keep,
+    RollBack,
+}
+
 pub struct Release {
     api: Retrying,
     journal: Journal,
@@ -58,37 +91,72 @@ pub struct Release {
     /// The command-line flags that select the cluster. They are repeated in the commands that
     /// messages suggest.
     cluster_flags: Vec<String>,
+    on_failure: OnFailure,
+    lock: Option<Arc<lock::Shared>>,
+    /// Stays `Running` if the command gives up during a rollback, which the cluster then finishes.
+    outcome: Cell<Outcome>,
+    log: Log,
 }
 
 impl Release {
+    /// Prepares a release of the project whose lock the caller holds.
+    pub async fn start(
+        lock: &Lock,
+        on_failure: OnFailure,
+        timeout: Duration,
+        cluster_flags: Vec<String>,
+    ) -> Result<Self> {
+        let release = Self::new(lock.guarded(), lock.project().namespace.clone(), timeout).await?;
+        Ok(Self { cluster_flags, on_failure, lock: Some(lock.shared.clone()), ..release })
+    }
+
+    /// Prepares [`Self::finish_rollback`], which takes no lock and is not recorded.
     pub async fn connect(kubeconfig: &KubeconfigArgs, timeout: Duration) -> Result<Self> {
-        let api = Arc::new(kubeconfig.api_client().await?);
+        let api = Retrying::new(Arc::new(kubeconfig.api_client().await?));
         let release = Self::new(api, kubeconfig.namespace()?, timeout).await?;
         Ok(Self { cluster_flags: kubeconfig.to_args(), ..release })
     }
 
-    async fn new(api: Arc<dyn Transport>, namespace: String, timeout: Duration) -> Result<Self> {
-        let api = Retrying::new(api);
-        let objects = ObjectClient::discover(Box::new(api.clone()), namespace).await?;
-        let journal = Journal::new(api.clone());
-        Ok(Self { api, journal, objects, timeout, cluster_flags: Vec::new() })
+    async fn new(api: Retrying, namespace: String, timeout: Duration) -> Result<Self> {
+        Ok(Self {
+            objects: ObjectClient::discover(Box::new(api.clone()), namespace).await?,
+            journal: Journal::new(api.clone()),
+            api,
+            timeout,
+            cluster_flags: Vec::new(),
+            on_failure: OnFailure::RollBack,
+            lock: None,
+            outcome: Cell::new(Outcome::Running),
+            log: Log::default(),
+        })
     }
 
     /// A client whose writes are part of the release.
     pub async fn client(&self) -> Result<ObjectClient> {
-        ObjectClient::discover(Box::new(self.journal.clone()), self.objects.namespace.clone()).await
+        let namespace = self.objects.namespace.clone();
+        if self.on_failure == OnFailure::RollBack {
+            ObjectClient::discover(Box::new(self.journal.clone()), namespace).await
+        } else {
+            ObjectClient::discover(Box::new(self.api.clone()), namespace).await
+        }
     }
 
-    /// Runs `apply`, which must write through [`Self::client`]. Succeeds once every workload that
-    /// `apply` has changed, and every other workload in `manifests`, is healthy. From this call on,
-    /// SIGINT and SIGTERM start a rollback instead of ending the process.
-    pub async fn run(
+    fn paths_of(&self, manifests: &[Value]) -> Vec<String> {
+        let targets = target::resolve(&self.objects, manifests, &self.objects.namespace);
+        targets.into_iter().filter_map(|it| Some(it.endpoint.ok()?.object)).collect()
+    }
+
+    /// Runs `apply`, waits for the rollouts, and rolls back after a failure or a signal.
+    async fn run(
         &self,
-        (manifests, namespace): (&[Value], &str),
+        manifests: &[Value],
         apply: impl Future<Output = Result<()>>,
         report: Report<'_>,
     ) -> Result<()> {
         let first = shutdown_signal()?;
+        if let Some(lock) = &self.lock {
+            lock.defers_signals.store(true, Ordering::Relaxed);
+        }
         let interrupted = Notify::new();
         let signals = async {
             first.await;
@@ -101,7 +169,7 @@ impl Release {
             second.await;
             anyhow::Ok(())
         };
-        let targets = target::resolve(&self.objects, manifests, namespace);
+        let targets = target::resolve(&self.objects, manifests, &self.objects.namespace);
         let named = targets
             .into_iter()
             .filter(|it| is_workload(&it.manifest))
@@ -118,6 +186,7 @@ impl Release {
     /// Finishes a rollback that an earlier command left incomplete.
     pub async fn finish_rollback(&self, id: &ApplyId, report: Report<'_>) -> Result<()> {
         let (changes, missing) = Changed::from_history(&self.objects, id).await?;
+        self.stop_jobs(&changes, None, report).await;
         self.restore(&changes, id, report).await?;
         if !missing.is_empty() {
             bail!(
@@ -142,14 +211,8 @@ impl Release {
         named.retain(|it| changed.iter().all(|other| other.path != it.path));
         let Err(failure) = rolled_out else {
             watcher.notes().iter().for_each(|it| report(it));
-            for subject in changed.iter().filter(|it| it.is_held) {
-                if let Err(error) = hold::lift(&self.objects, &subject.path).await {
-                    report(&format!(
-                        "Failed to remove the temporary minReadySeconds of {}: {error:#}",
-                        subject.title
-                    ));
-                }
-            }
+            self.lift_holds(&changed, report).await;
+            self.outcome.set(Outcome::Failed);
             let checked = tokio::select! {
                 checked = self.check_unchanged(named, report) => checked,
                 () = interrupted.notified() => Err(anyhow!("interrupted after the rollout had succeeded")),
@@ -159,10 +222,12 @@ impl Release {
             {
                 report(&format!("To take this back: {command}"));
             }
-            return checked;
+            return checked.inspect(|()| self.outcome.set(Outcome::Succeeded));
         };
         // Remove a final full stop from the reason, because the messages below add their own.
         let reason = failure.to_string().trim_end_matches('.').to_owned();
+        // If the cluster cannot be told, the writes of the rollback fail too, and say why.
+        let _ = self.enter(Stage::RollingBack).await;
         if !matches!(failure, Failure::Interrupted) {
             // The rollback deletes the failed pods and their logs, so read the logs first.
             let culprit = failure.path();
@@ -176,9 +241,11 @@ impl Release {
         let id = self.journal.id();
         settled.with_context(|| format!("{reason}. The rollback failed{}", self.hint(&id)))?;
         if changes.is_empty() {
+            self.outcome.set(Outcome::Failed);
             bail!("{reason}. There is no rollback, because nothing was changed.");
         }
         report(&format!("Rolling back: {reason}"));
+        self.stop_jobs(&changes, failure.path(), report).await;
         self.restore(&changes, &id, report).await.context(reason.clone())?;
         // The release may have failed before it created some of its workloads.
         let mut unchanged = Vec::new();
@@ -211,6 +278,7 @@ impl Release {
         let is_applied = Cell::new(false);
         let applying = async {
             apply.await?;
+            self.mark_written().await?;
             is_applied.set(true);
             let titles = Vec::from_iter(self.journal.workloads().into_iter().map(|it| it.title));
             if !titles.is_empty() {
@@ -249,6 +317,17 @@ impl Release {
         match watcher.poll().await {
             Err(failure @ Failure::Workload { .. }) => Err(failure),
             _ => Err(Failure::Error(error)),
+        }
+    }
+
+    async fn lift_holds(&self, subjects: &[Subject], report: Report<'_>) {
+        for subject in subjects.iter().filter(|it| it.is_held) {
+            if let Err(error) = hold::lift(&self.objects, &subject.path).await {
+                report(&format!(
+                    "Failed to remove the temporary minReadySeconds of {}: {error:#}",
+                    subject.title
+                ));
+            }
         }
     }
 
@@ -292,58 +371,12 @@ impl Release {
         }
     }
 
-    /// Takes the changes back, and waits until the restored workloads are healthy.
-    async fn restore(&self, changes: &[Changed], id: &ApplyId, report: Report<'_>) -> Result<()> {
-        // Run API discovery again, because the release may have added CustomResourceDefinitions.
-        let namespace = self.objects.namespace.clone();
-        let objects = ObjectClient::discover(Box::new(self.api.clone()), namespace)
-            .await
-            .with_context(|| format!("failed to roll back{}", self.hint(id)))?;
-        let mut left = Vec::new();
-        let mut may_continue = false;
-        let mut on_step = |change: &Changed, step: RollbackStep| {
-            may_continue |= matches!(step.outcome, RollbackOutcome::Failed(_));
-            let (line, is_left) = describe(change, &step.outcome);
-            report(&format!("  {} {line}", step.object));
-            left.extend(is_left.then_some(step.object));
-        };
-        let mut undoer = ReleaseUndoer::new(&objects, changes, self.timeout);
-        undoer.restore_configuration(&mut on_step).await;
-        // Look for stale pods, which started with a ConfigMap or Secret of the failed release. Do
-        // so before the workloads are restored, so that the new pods of the restored workloads are
-        // not mistaken for stale pods.
-        let with_stale_pods = stale::find(&objects, changes).await;
-        undoer.restore_workloads(&mut on_step).await;
-        report("Data is never rolled back: volumes keep what the failed release wrote");
-
-        let mut subjects = with_stale_pods.unwrap_or_else(|error| {
-            report(&format!("Failed to look for pods with the new configuration: {error:#}"));
-            left.push("the configuration of running pods".to_owned());
-            may_continue = true;
-            Vec::new()
-        });
-        for change in changes.iter().filter(|it| it.is_restorable() && !left.contains(&it.title)) {
-            if let Some(original) = change.original().filter(|it| is_workload(it))
-                && subjects.iter().all(|it| it.path != change.path)
-            {
-                subjects.push(Subject::new(change.path.clone(), original));
-            }
-        }
-        if !subjects.is_empty() {
-            report("Waiting for the previous release");
-        }
-        let recovered = self.wait(subjects, Mode::Recovery, report).await;
-        if !left.is_empty() {
-            let hint = if may_continue { self.hint(id) } else { String::new() };
-            bail!("the rollback is incomplete, and did not restore {}{hint}", left.join(", "));
-        }
-        recovered
-            .map_err(|it| anyhow!("the release was rolled back, but in the previous release, {it}"))
-    }
-
     /// Returns a sentence to append to an error message. It tells the user which command finishes
-    /// the rollback, and is empty if the release wrote nothing.
+    /// the rollback, and is empty if the release wrote nothing, or if the cluster does that job.
     fn hint(&self, id: &ApplyId) -> String {
+        if self.real_lock().is_some() {
+            return String::new();
+        }
         let command = self.undo_command(&["--failed"], id);
         command.map(|it| format!(". To finish the rollback, run: {it}")).unwrap_or_default()
     }
@@ -357,37 +390,5 @@ impl Release {
         let mut words = [&["kontiki", "undo"], flags, &["--apply", &id_text]].concat();
         words.extend(self.cluster_flags.iter().map(String::as_str));
         shlex::try_join(words).ok()
-    }
-}
-
-/// Describes what the rollback did with an object. Also returns whether the object is still in the
-/// state of the failed release.
-fn describe(change: &Changed, outcome: &RollbackOutcome) -> (String, bool) {
-    let is_job = change.kind() == "Job";
-    if let (RollbackOutcome::Reverted(_), Some(image)) = (outcome, change.lost_image()) {
-        let line = format!(
-            "restored, but its image {image} has been replaced, so new pods run the failed build. \
-             Build the previous version again."
-        );
-        return (line, true);
-    }
-    match outcome {
-        RollbackOutcome::Reverted(_) => ("restored".to_owned(), false),
-        RollbackOutcome::Deleted(_) if is_job && change.original().is_some() => (
-            "deleted, but its effects stay, and the Job of the previous release is not run again"
-                .into(),
-            false,
-        ),
-        RollbackOutcome::Deleted(_) if is_job => {
-            ("deleted, but its effects stay".to_owned(), false)
-        }
-        RollbackOutcome::Deleted(_) => ("deleted".to_owned(), false),
-        RollbackOutcome::AlreadyUndone => ("unchanged".to_owned(), false),
-        RollbackOutcome::Kept(reason) => (
-            format!("kept: {reason}"),
-            change.is_restorable() || change.last().is_some_and(is_workload),
-        ),
-        RollbackOutcome::Conflict(reason) => (format!("left alone: {reason}"), true),
-        RollbackOutcome::Failed(reason) => (format!("failed: {reason}"), true),
     }
 }

@@ -27,8 +27,10 @@ use serde_json::Value;
 
 pub use self::apply_id::ApplyId;
 pub use self::contents::{Content, Contents, RestoreOutcome};
+pub(crate) use self::data::holds_data;
+pub(crate) use self::recreate::fresh;
 pub use self::revisions::{ParseRevisionsError, Revisions};
-pub(crate) use self::rollback::{Changed, ReleaseUndoer, Write, title_of};
+pub(crate) use self::rollback::{Changed, ReleaseUndoer, Write, take_back_change, title_of};
 pub use self::rollback::{Rollback, RollbackOptions, RollbackOutcome, RollbackStep};
 
 const TEMPLATE: &str = "/spec/template";

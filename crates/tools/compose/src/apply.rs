@@ -2,6 +2,7 @@
 //! time, and each waits for the conditions in its `depends_on`.
 
 mod addresses;
+mod migrations;
 pub(crate) mod nodes;
 mod ownership;
 pub(crate) mod plan;
@@ -18,6 +19,7 @@ use kontiki_client::typed::Decode as _;
 use kontiki_io::output::{self, Progress};
 use serde_json::{Value, json};
 
+pub(crate) use self::migrations::wait_for_migrations;
 pub use self::remove::down;
 pub(crate) use self::remove::{STOP_MARGIN, claim_names, delete, delete_all};
 use crate::cluster::Cluster;
@@ -48,12 +50,27 @@ pub struct UpOptions {
 /// Makes the cluster run the project as it is now.
 pub async fn up(cluster: &Cluster, project: &mut Project, options: &UpOptions) -> Result<()> {
     published::prepare(cluster, project).await?;
-    let project = &*project;
+    write(cluster, project, options).await?.wait(cluster, project, options).await
+}
+
+/// A project whose objects have all been written.
+pub(crate) struct Written {
+    has_nodes: bool,
+    /// The pods that each service had before.
+    earlier_pods: Vec<Vec<Pod>>,
+}
+
+/// Writes the objects of a project that [`published::prepare`] has completed.
+pub(crate) async fn write(
+    cluster: &Cluster,
+    project: &Project,
+    options: &UpOptions,
+) -> Result<Written> {
     check_sources(cluster, project).await?;
     let nodes = nodes::check(cluster, project).await?;
     let nodes::Nodes { exist: has_nodes, have_lifecycle, .. } = nodes;
-    // Outdated objects are removed first, because they may hold ports and volumes.
-    remove::outdated(cluster, project, options.keep_orphans).await?;
+    // Most outdated objects are removed first, because they may hold ports and volumes.
+    let still_serving = remove::outdated(cluster, project, options.keep_orphans).await?;
     let mut versions = BTreeMap::new();
     // Service objects are created before workloads, so that every name resolves when a container
     // starts.
@@ -89,46 +106,77 @@ pub async fn up(cluster: &Cluster, project: &mut Project, options: &UpOptions) -
         let pods = cluster.pods(&workload).await?;
         let follows = have_lifecycle && !service.record.restarts_with.is_disjoint(&replaced);
         let request = if follows { Request::Restart { grace_s: None } } else { Request::Start };
-        if apply_workload(cluster, workload, &pods, request, service.is_recreated, options).await? {
+        let rolls = follows && !nodes.are_one_docker_host && has_rolling_updates(&workload);
+        let recreate = service.is_recreated || rolls;
+        if apply_workload(cluster, workload, &pods, request, recreate, options).await? {
             replaced.extend(service.record.services.values().cloned());
         }
         earlier_pods.push(pods);
         progress.end("applied");
     }
-    if options.wait {
-        for service in &project.services {
+    if !still_serving.is_empty() && has_nodes {
+        for service in project.services.iter().filter(|it| has_rolling_updates(&it.workload)) {
             progress.begin(&service.name);
-            let (condition, outcome) = if service.is_awaited {
-                (Condition::Completed, "completed")
-            } else {
-                (Condition::Healthy, "is ready")
-            };
             let own = (service.name.as_str(), &service.workload);
-            wait(cluster, &mut progress, own, condition, options.timeout).await?;
-            progress.end(outcome);
+            wait(cluster, &mut progress, own, Condition::Healthy, options.timeout).await?;
+            progress.end("is ready");
         }
     }
-    // Without nodes, no container starts.
-    if !has_nodes {
-        return Ok(());
+    for round in &still_serving {
+        delete_all(cluster, round).await?;
     }
-    for (service, before) in project.services.iter().zip(earlier_pods) {
-        let own = (service.name.as_str(), &service.workload);
-        for line in start(cluster, own, options.timeout).await? {
-            output::warn(&line);
+    Ok(Written { has_nodes, earlier_pods })
+}
+
+impl Written {
+    /// Waits until the services have started, or with `options.wait` until they are healthy.
+    pub async fn wait(
+        self,
+        cluster: &Cluster,
+        project: &Project,
+        options: &UpOptions,
+    ) -> Result<()> {
+        let mut progress = Progress::default();
+        if options.wait {
+            for service in &project.services {
+                progress.begin(&service.name);
+                let (condition, outcome) = if service.is_awaited {
+                    (Condition::Completed, "completed")
+                } else {
+                    (Condition::Healthy, "is ready")
+                };
+                let own = (service.name.as_str(), &service.workload);
+                wait(cluster, &mut progress, own, condition, options.timeout).await?;
+                progress.end(outcome);
+            }
         }
-        let after = cluster.pods(&service.workload).await?;
-        // The proxy follows the pods of a service with a domain. A new address of such a service
-        // only matters if another service depends on it.
-        let mut dependencies = project.services.iter().flat_map(|it| &it.after);
-        if (service.domain.is_none() || dependencies.any(|it| service.runs(&it.service)))
-            && let Some(line) = addresses::describe_change(&service.name, &before, &after)
-        {
-            output::warn(&line);
+        // Without nodes, no container starts.
+        if !self.has_nodes {
+            return Ok(());
         }
-        published::report(cluster, service).await?;
+        for (service, before) in project.services.iter().zip(self.earlier_pods) {
+            let own = (service.name.as_str(), &service.workload);
+            for line in start(cluster, own, options.timeout).await? {
+                output::warn(&line);
+            }
+            let after = cluster.pods(&service.workload).await?;
+            // The proxy follows the pods of a service with a domain. A new address of such a service
+            // only matters if another service depends on it.
+            let mut dependencies = project.services.iter().flat_map(|it| &it.after);
+            if (service.domain.is_none() || dependencies.any(|it| service.runs(&it.service)))
+                && let Some(line) = addresses::describe_change(&service.name, &before, &after)
+            {
+                output::warn(&line);
+            }
+            published::report(cluster, service).await?;
+        }
+        Ok(())
     }
-    Ok(())
+}
+
+/// Whether new pods can replace those of a workload without an interruption.
+pub(crate) fn has_rolling_updates(workload: &Workload) -> bool {
+    workload.strategy() == Some("RollingUpdate")
 }
 
 /// Returns the workload of a service, adapted to this cluster. `versions` has the content version

@@ -5,9 +5,10 @@ use std::net::IpAddr;
 
 use anyhow::{Result, bail};
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Event, Pod, Service};
+use kontiki_actions::release;
 use kontiki_apimachinery::meta::Meta;
-use kontiki_client::json::items;
-use kontiki_client::objects::ObjectClient;
+use kontiki_client::json::{items, text};
+use kontiki_client::objects::{MANAGER as FIELD_MANAGER, ObjectClient};
 use kontiki_client::typed::{self, Decode as _};
 use serde_json::Value;
 use tokio::sync::OnceCell;
@@ -60,7 +61,6 @@ impl Existing {
     /// `COMPOSE_PROJECT_NAME` and kept punctuation. A project that such a version started keeps its
     /// label, and so keeps its volumes.
     pub fn new(project: &str, former_name: &str, objects: Vec<Value>) -> Result<Self> {
-        let is_managed = |object: &Value| label_of(object, MANAGED_BY) == MANAGER;
         let owners: BTreeSet<(&str, &str)> = objects
             .iter()
             .filter(|it| is_managed(it))
@@ -118,6 +118,21 @@ impl Existing {
             .iter()
             .find(|it| it.kind_name() == kind_of(object) && it.name() == name_of(object))
     }
+}
+
+/// Whether an object belongs to some Compose project. The label is not enough for a Service,
+/// because `kubectl expose` copies the labels of a workload.
+fn is_managed(object: &Value) -> bool {
+    let is_exposed = kind_of(object) == "Service"
+        && Meta::new(object).annotation(PROJECT).is_none()
+        && !is_written_by_kontiki(object);
+    label_of(object, MANAGED_BY) == MANAGER && !is_exposed
+}
+
+/// Whether a command of Kontiki has written an object. That is assumed if nothing is recorded.
+pub(crate) fn is_written_by_kontiki(object: &Value) -> bool {
+    let entries = items(&object["metadata"]["managedFields"]);
+    entries.is_empty() || entries.iter().any(|it| text(&it["manager"]).starts_with(FIELD_MANAGER))
 }
 
 /// A connection to the cluster, with the objects of one project in one namespace.
@@ -210,6 +225,16 @@ impl Cluster {
 
     pub(crate) fn path(&self, object: &Value) -> Result<String> {
         self.objects.path_of(object, &self.namespace)
+    }
+
+    /// The paths of all objects of the project.
+    pub(crate) fn own_paths(&self) -> Result<Vec<String>> {
+        self.existing.own.iter().map(|it| self.path(it)).collect()
+    }
+
+    /// The project as the records of releases know it.
+    pub(crate) fn release_project(&self) -> release::Project {
+        release::Project::new(&self.namespace, &self.project)
     }
 
     /// The stored version of a workload, if there is one.

@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Result, bail};
 use futures::future::LocalBoxFuture;
+use kontiki_actions::release::{Lock, MAX_OUTAGE};
 use kontiki_client::api::ApiClient;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_client::objects::ObjectClient;
@@ -20,11 +22,12 @@ use crate::cp::{self, CpArgs};
 use crate::lifecycle::{self, RestartArgs, StartArgs, StopArgs};
 use crate::ls::{self, LsArgs};
 use crate::pull::{self, PullArgs};
+use crate::releases::{self, LockArgs, ReleasesArgs, UndoArgs};
 use crate::rm::{self, RmArgs};
 use crate::run::{self, RunArgs};
 use crate::up::{self, UpArgs};
 use crate::watch::{self, WatchArgs};
-use crate::{Loaded, NoFile, Options, Warnings, apply, exec, logs, ps};
+use crate::{Loaded, NoFile, Options, Warnings, apply, domains, exec, logs, ps};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -85,6 +88,10 @@ enum Action {
     Up(Named<UpArgs>),
     /// Stop the services and delete the project's objects
     Down(Named<DownArgs>),
+    /// List the project's releases, show one, or compare two
+    Releases(Named<ReleasesArgs>),
+    /// Bring the whole project back to an earlier release
+    Undo(Named<UndoArgs>),
     /// List the containers
     Ps(Named<PsArgs>),
     /// List the projects of the namespace
@@ -122,6 +129,8 @@ impl Action {
         match self {
             Self::Up(Named { short_project_name, .. })
             | Self::Down(Named { short_project_name, .. })
+            | Self::Releases(Named { short_project_name, .. })
+            | Self::Undo(Named { short_project_name, .. })
             | Self::Ps(Named { short_project_name, .. })
             | Self::Logs(Named { short_project_name, .. })
             | Self::Exec(Named { short_project_name, .. })
@@ -150,6 +159,8 @@ struct DownArgs {
     /// Also remove the services that other files have started under this project name
     #[arg(long)]
     remove_orphans: bool,
+    #[command(flatten)]
+    lock: LockArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -275,8 +286,17 @@ async fn run_action(args: Args) -> Result<i32> {
             convert(&options, args.show_secrets)?;
         }
         Action::Down(Named { args, .. }) => {
-            options.files.extend(args.files.file);
-            down(&project, &options, args.volumes, args.remove_orphans).await?;
+            options.files.extend(args.files.file.iter().cloned());
+            down(&project, &options, &args).await?;
+        }
+        Action::Releases(Named { args, .. }) => {
+            let (objects, namespace) = project.connect().await?;
+            let (name, _) = project.name(&options)?;
+            releases::print(&objects, &namespace, Some(&name), &args).await?;
+        }
+        Action::Undo(Named { args, .. }) => {
+            let name = project.find(&options).await?.release_project();
+            releases::undo(&project.kubeconfig, name, "compose undo", &args).await?;
         }
         Action::Ps(Named { args, .. }) => list(&project.find(&options).await?, &args).await?,
         Action::Ls(args) => ls::run(&project, &args).await?,
@@ -298,7 +318,12 @@ async fn run_action(args: Args) -> Result<i32> {
         }
         Action::Restart(Named { args, .. }) => {
             let (cluster, file) = project.find_with_file(&options).await?;
-            lifecycle::restart(&cluster, file.as_ref(), &args).await?
+            let lock = project.lock(&cluster, "compose restart", args.lock).await?;
+            let restarting = async {
+                let cluster = project.reopen(&cluster, &lock).await?;
+                lifecycle::restart(&cluster, file.as_ref(), &args).await
+            };
+            releases::hold(&lock, Box::pin(restarting)).await?;
         }
         Action::Build(Named { args, .. }) => {
             build::run_locally(&load(options, &args.services)?, &args).await?
@@ -321,12 +346,8 @@ fn load(options: Options, services: &[String]) -> Result<Loaded> {
     Ok(loaded)
 }
 
-async fn down(
-    project: &ProjectArgs,
-    options: &Options,
-    with_volumes: bool,
-    remove_orphans: bool,
-) -> Result<()> {
+async fn down(project: &ProjectArgs, options: &Options, args: &DownArgs) -> Result<()> {
+    let with_volumes = args.volumes;
     let needs_file = with_volumes || project.given_name().is_none();
     let file = needs_file.then(|| crate::load(options, &Warnings::default()));
     let file = match file.transpose() {
@@ -335,23 +356,33 @@ async fn down(
         Err(error) if error.is::<NoFile>() => None,
         file => file?,
     };
-    let mut cluster = match (&file, project.given_name()) {
+    let cluster = match (&file, project.given_name()) {
         // Standard input can only be read once.
         (Some(file), None) => project.open_loaded(file).await?,
         _ => project.find(options).await?,
     };
-    // Skip this with `-p`, because the file in this directory may then belong to another project.
-    if !remove_orphans
-        && project.given_name().is_none()
-        && let Some(file) = &file
-    {
-        crate::origin::spare_foreign(&mut cluster, file, with_volumes).await;
-    }
-    // One-off containers go first, because they use the services and volumes.
-    let n_deleted = run::remove_all(&cluster).await?
-        + apply::down(&cluster, with_volumes, file.as_ref()).await?;
-    println!("Deleted {n_deleted} objects of project {}", cluster.project);
-    Ok(())
+    let lock = project.lock(&cluster, "compose down", args.lock).await?;
+    let deleting = async {
+        let mut cluster = project.reopen(&cluster, &lock).await?;
+        let n_objects = cluster.existing.own.len();
+        // Skip this with `-p`, because this directory's file may then belong to another project.
+        if !args.remove_orphans
+            && project.given_name().is_none()
+            && let Some(file) = &file
+        {
+            crate::origin::spare_foreign(&mut cluster, file, with_volumes).await;
+        }
+        // One-off containers go first, because they use the services and volumes.
+        let n_deleted = run::remove_all(&cluster).await?
+            + apply::down(&cluster, with_volumes, file.as_ref()).await?;
+        // The records have the project's passwords, and go with the rest of its data.
+        if with_volumes && cluster.existing.own.len() == n_objects {
+            lock.forget().await?;
+        }
+        println!("Deleted {n_deleted} objects of project {}", cluster.project);
+        Ok(())
+    };
+    releases::hold(&lock, Box::pin(deleting)).await
 }
 
 impl ProjectArgs {
@@ -389,17 +420,41 @@ impl ProjectArgs {
 
     /// Like [`Self::find`], and also returns the Compose file if the name came from it.
     async fn find_with_file(&self, options: &Options) -> Result<(Cluster, Option<Loaded>)> {
+        match self.name(options)? {
+            (_, Some(file)) => Ok((self.open_loaded(&file).await?, Some(file))),
+            (name, None) => Ok((self.open(&name, &name).await?, None)),
+        }
+    }
+
+    /// The name of the project, and the Compose file if the name came from it.
+    fn name(&self, options: &Options) -> Result<(String, Option<Loaded>)> {
         if let Some(name) = self.given_name() {
-            return Ok((self.open(name, name).await?, None));
+            return Ok((name.to_owned(), None));
         }
         let from_environment = std::env::var("COMPOSE_PROJECT_NAME").ok();
         match (crate::load(options, &Warnings::default()), from_environment) {
-            (Ok(file), _) => Ok((self.open_loaded(&file).await?, Some(file))),
+            (Ok(file), _) => Ok((file.name.clone(), Some(file))),
             (Err(error), Some(name)) if error.is::<NoFile>() && !name.is_empty() => {
-                Ok((self.open(&name, &name).await?, None))
+                Ok((name, None))
             }
             (Err(error), _) => Err(error),
         }
+    }
+
+    /// Takes the lock of a project for a command that makes no release.
+    async fn lock(&self, cluster: &Cluster, command: &str, args: LockArgs) -> Result<Lock> {
+        let is_local = domains::is_local_cluster(cluster).await?;
+        let patience = if is_local { Duration::ZERO } else { MAX_OUTAGE };
+        args.lock(&self.kubeconfig, cluster.release_project(), command, patience).await
+    }
+
+    /// Reads a project again now that its lock is held. Writes to the result need that lock.
+    pub(crate) async fn reopen(&self, cluster: &Cluster, lock: &Lock) -> Result<Cluster> {
+        let server = self.kubeconfig.server()?;
+        let namespace = cluster.namespace.clone();
+        // A project of an earlier version is found by the label that it turned out to have.
+        let former_name = &cluster.existing.label;
+        Cluster::open(lock.client().await?, &server, namespace, &cluster.project, former_name).await
     }
 }
 

@@ -39,6 +39,7 @@ mod project;
 pub mod ps;
 mod published;
 mod pull;
+pub mod releases;
 pub mod rm;
 mod run;
 mod scale;

@@ -1,5 +1,8 @@
 //! Implements `stop`, `start` and `restart`. These commands keep the pods of a service. They write
 //! a request into each pod's [`LIFECYCLE_ANNOTATION`], and the node's agent carries it out.
+//!
+//! The exception is `restart` on servers. There, a service with rolling updates gets new pods, so
+//! that it keeps answering.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,11 +19,12 @@ use serde_json::json;
 use crate::apply::{self, STOP_MARGIN, nodes};
 use crate::cluster::{Cluster, is_named};
 use crate::load::Loaded;
-use crate::origin;
 use crate::progress::{self, has_run, is_held};
+use crate::releases::LockArgs;
 use crate::service::Condition;
 use crate::up::WAIT_SECONDS;
 use crate::workload::{Record, Workload};
+use crate::{domains, origin};
 
 /// Shorter than the interval of other waits, because a restart only takes a moment.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -59,6 +63,8 @@ pub struct RestartArgs {
     /// Seconds to wait for each service [default: 300]
     #[arg(long, value_name = "SECONDS")]
     pub wait_timeout: Option<u32>,
+    #[command(flatten)]
+    pub lock: LockArgs,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,6 +80,8 @@ pub(crate) struct Target<'a> {
     depth: usize,
     /// Maps each selected container to the name of its service.
     services: BTreeMap<String, String>,
+    /// Whether a restart replaces the pods by a rolling update.
+    is_rolled: bool,
 }
 
 /// A container whose agent has yet to carry out a request.
@@ -155,7 +163,21 @@ pub async fn restart(cluster: &Cluster, file: Option<&Loaded>, args: &RestartArg
     }
     let request = Request::Restart { grace_s: grace_seconds(args.timeout) };
     let timeout = wait_timeout(args.wait_timeout);
-    start_in_order(cluster, &targets(cluster, &services), request, timeout).await
+    let mut targets = targets(cluster, &services);
+    if !domains::is_local_cluster(cluster).await? {
+        apply::wait_for_migrations(cluster, timeout).await?;
+        for target in targets.iter_mut().filter(|it| apply::has_rolling_updates(it.workload)) {
+            target.is_rolled = true;
+            if args.timeout.is_some() {
+                eprintln!(
+                    "note: --timeout does not apply to {}. Its containers are replaced gradually, \
+                     and each gets its stop_grace_period.",
+                    target.name()
+                );
+            }
+        }
+    }
+    start_in_order(cluster, &targets, request, timeout).await
 }
 
 /// Starts or restarts the targets in the order of their dependencies. A target waits until its
@@ -186,7 +208,8 @@ async fn start_in_order(
             progress.begin(&name);
             target.finish(cluster, request, &pending, timeout).await?;
             let own = (name.as_str(), target.workload);
-            progress::wait(cluster, &mut progress, own, Condition::Started, timeout).await?;
+            let condition = if target.is_rolled { Condition::Healthy } else { Condition::Started };
+            progress::wait(cluster, &mut progress, own, condition, timeout).await?;
             progress.end(if request == Request::Start { "started" } else { "restarted" });
         }
     }
@@ -245,7 +268,7 @@ impl<'a> Target<'a> {
     /// All containers of a workload.
     pub(crate) fn new(workload: &'a Workload) -> Self {
         let Record { depth, services, .. } = Record::of(workload);
-        Self { workload, depth, services }
+        Self { workload, depth, services, is_rolled: false }
     }
 
     /// Sends a request, and waits until the agents have carried it out.
@@ -326,6 +349,10 @@ impl<'a> Target<'a> {
         let Some(current) = cluster.objects.get(&path).await? else {
             bail!("{} was deleted. Run `kontiki compose up`.", self.name());
         };
+        if self.is_rolled {
+            apply::replace_pods(cluster, &current, timeout).await?;
+            return Ok(Vec::new());
+        }
         let is_unsupported =
             request != Request::Start && self.node_among(cluster, unsupported).await?.is_some();
         if is_unsupported {

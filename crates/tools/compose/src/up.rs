@@ -2,12 +2,13 @@
 //! foreground.
 
 mod foreground;
-mod preview;
+pub(crate) mod preview;
 mod release;
 
 use std::time::Duration;
 
 use anyhow::Result;
+use kontiki_actions::release::{Lock, MAX_OUTAGE, OnFailure};
 
 use self::foreground::ForegroundArgs;
 use crate::apply::{self, UpOptions};
@@ -15,6 +16,7 @@ use crate::cluster::Cluster;
 use crate::command::{Files, ProjectArgs, print_notes};
 use crate::load::Loaded;
 use crate::project::Project;
+use crate::releases::{self, LockArgs};
 use crate::storage::{self, StorageArgs};
 use crate::{Warnings, domains, images, pull};
 
@@ -54,6 +56,8 @@ pub(crate) struct UpArgs {
     #[arg(long, visible_alias = "wait-timeout", default_value_t = WAIT_SECONDS)]
     timeout: u64,
     #[command(flatten)]
+    lock: LockArgs,
+    #[command(flatten)]
     preview: preview::PreviewArgs,
     #[command(flatten)]
     pub scale: crate::scale::ScaleArgs,
@@ -71,14 +75,57 @@ pub(crate) async fn run(target: &ProjectArgs, loaded: &Loaded, args: &UpArgs) ->
     Ok(0)
 }
 
-async fn start(target: &ProjectArgs, loaded: &Loaded, args: &UpArgs) -> Result<Cluster> {
+async fn start(target: &ProjectArgs, loaded: &Loaded, args: &UpArgs) -> Result<()> {
+    let cluster = target.open_loaded(loaded).await?;
+    preview::name_cluster(&target.kubeconfig, &cluster).await?;
+    if args.preview.dry_run {
+        return deploy(target, loaded, args, None).await.map(drop);
+    }
+    let on_failure = if args.rollback_on_failure {
+        OnFailure::RollBack
+    } else if domains::is_local_cluster(&cluster).await? {
+        OnFailure::Leave
+    } else {
+        OnFailure::Keep
+    };
+    let patience = if on_failure == OnFailure::Leave { Duration::ZERO } else { MAX_OUTAGE };
+    let project = cluster.release_project();
+    let lock = args.lock.lock(&target.kubeconfig, project, "compose up", patience).await?;
+    if on_failure != OnFailure::Leave {
+        releases::note_if_unrecorded(&lock);
+    }
+    let deploying = Box::pin(deploy(target, loaded, args, Some((&lock, on_failure))));
+    // In the foreground, `up` reacts to signals itself.
+    let (cluster, project) = if args.foreground.is_some() {
+        lock.hold(deploying).await?
+    } else {
+        releases::hold(&lock, deploying).await?
+    };
+    if args.foreground.is_none() {
+        let namespace = &cluster.namespace;
+        let label = &cluster.existing.label;
+        println!("\nkubectl get pods -n {namespace} -l app.kubernetes.io/part-of={label}");
+    }
+    if !args.preview.no_url_check {
+        domains::report(&cluster, &project, Duration::from_secs(args.timeout)).await?;
+    }
+    Ok(())
+}
+
+/// Builds and applies the project. This reads the project's objects again, because another command
+/// may have changed them before the lock was taken. Without a lock, it only shows a dry run.
+async fn deploy(
+    target: &ProjectArgs,
+    loaded: &Loaded,
+    args: &UpArgs,
+    lock: Option<(&Lock, OnFailure)>,
+) -> Result<(Cluster, Project)> {
     let ignores_orphans = loaded
         .variables
         .get("COMPOSE_IGNORE_ORPHANS")
         .is_some_and(|it| it == "1" || it.eq_ignore_ascii_case("true"));
     let warnings = Warnings::default();
     let (mut cluster, mut project) = plan(target, loaded, &warnings).await?;
-    preview::name_cluster(&target.kubeconfig, &cluster).await?;
     // Fail before the notes are printed, because they would describe a refused bind mount as if it
     // worked.
     project.check_missing()?;
@@ -100,28 +147,20 @@ async fn start(target: &ProjectArgs, loaded: &Loaded, args: &UpArgs) -> Result<C
         keep_orphans: ignores_orphans && !args.remove_orphans,
         timeout,
     };
-    if args.preview.dry_run {
+    let Some((lock, on_failure)) = lock else {
         let builds = images::preview(&mut project, &cluster, &api, args.images).await?;
         storage::preview(&cluster, &mut project, &request).await?;
         preview::show(&cluster, &mut project, &options, &builds).await?;
-        return Ok(cluster);
-    }
+        return Ok((cluster, project));
+    };
     images::provide(&mut project, &cluster, &api, args.images).await?;
+    if on_failure != OnFailure::Leave {
+        apply::wait_for_migrations(&cluster, timeout).await?;
+    }
     storage::prepare(&cluster, &api, &mut project, &request).await?;
-    if args.rollback_on_failure {
-        release::up(target, &mut cluster, &mut project, options).await?;
-    } else {
-        apply::up(&cluster, &mut project, &options).await?;
-    }
-    if args.foreground.is_none() {
-        let namespace = &cluster.namespace;
-        let label = &cluster.existing.label;
-        println!("\nkubectl get pods -n {namespace} -l app.kubernetes.io/part-of={label}");
-    }
-    if !args.preview.no_url_check {
-        domains::report(&cluster, &project, timeout).await?;
-    }
-    Ok(cluster)
+    let source = (&mut project, loaded.folder.as_path());
+    release::up(target, (lock, on_failure), &mut cluster, source, options).await?;
+    Ok((cluster, project))
 }
 
 /// Reads the project's namespace, and converts the project for it.

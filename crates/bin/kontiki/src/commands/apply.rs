@@ -1,20 +1,22 @@
-//! `kontiki apply`: applies manifests as `kubectl apply` does.
+//! `kontiki apply`: applies manifests as `kubectl apply` does, and records that as a release.
 //!
 //! With `--check`, it only applies them if the cluster has not changed since `kontiki plan`. With
 //! `--rollback-on-failure`, it restores the previous objects if the rollout fails.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
 use kontiki_actions::apply::{Applied, apply_recording};
-use kontiki_actions::release::{self, Release};
+use kontiki_actions::release::{self, OnFailure, Project, Release, Scope};
 use kontiki_actions::undo::ApplyId;
 use kontiki_client::json::text;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_client::manifests::ManifestArgs;
 use kontiki_client::objects::ObjectClient;
+use kontiki_compose::releases::{self, LockArgs};
 use kontiki_io::output;
 use serde_json::Value;
 
@@ -31,6 +33,12 @@ pub struct Args {
     /// With --rollback-on-failure: seconds to wait for each workload
     #[arg(long, requires = "rollback_on_failure", default_value_t = release::TIMEOUT_SECONDS)]
     timeout: u64,
+    /// The project under which the release is recorded [default: the name of the first file or
+    /// directory]
+    #[arg(long, value_name = "NAME")]
+    project: Option<String>,
+    #[command(flatten)]
+    lock: LockArgs,
     /// Namespace for objects that do not specify one [default: the context's]
     #[arg(short, long)]
     namespace: Option<String>,
@@ -44,20 +52,54 @@ pub async fn run(args: Args) -> Result<()> {
     let namespace = args.namespace.clone().unwrap_or_else(|| objects.namespace.clone());
     let input = (&manifests[..], namespace.as_str());
     let mut written = ApplyId::default();
-    let result = if args.rollback_on_failure {
-        let release = Release::connect(&args.kubeconfig, Duration::from_secs(args.timeout)).await?;
-        let recording = release.client().await?;
-        let applying = apply(&recording, input, &args, &mut written);
-        Box::pin(release.run(input, applying, &|line| eprintln!("{line}"))).await?;
-        Ok(())
+    let (on_failure, patience) = if args.rollback_on_failure {
+        (OnFailure::RollBack, release::MAX_OUTAGE)
     } else {
-        apply(&objects, input, &args, &mut written).await
+        (OnFailure::Keep, Duration::ZERO)
     };
+    let (default_name, directory) = source(&args.manifests.to_args());
+    let project = Project::new(&namespace, args.project.as_ref().unwrap_or(&default_name));
+    let lock = args.lock.lock(&args.kubeconfig, project, "apply", patience).await?;
+    if args.rollback_on_failure || args.project.is_some() {
+        releases::note_if_unrecorded(&lock);
+    }
+    let releasing = async {
+        let timeout = Duration::from_secs(args.timeout);
+        let release = Release::start(&lock, on_failure, timeout, args.kubeconfig.to_args()).await?;
+        let commit = directory.as_deref().and_then(releases::commit_of);
+        let scope =
+            Scope { manifests: &manifests, other_paths: Vec::new(), commit, restores: None };
+        let client = release.client().await?;
+        let applying = apply(&client, input, &args, &mut written);
+        release.record(scope, applying, &|line| eprintln!("{line}")).await
+    };
+    let result = match releases::hold(&lock, Box::pin(releasing)).await {
+        // The rollback has left nothing to take back.
+        Err(error) if args.rollback_on_failure => return Err(error),
+        result => result,
+    };
+    if let Ok(Some(number)) = result {
+        eprintln!("This is release {number} of project {}.", lock.project().name);
+    }
     if !written.is_empty() {
         written.identify_cluster(&objects).await;
         eprintln!("To take this back: {}", undo_command(&written, &args.kubeconfig)?);
     }
-    result
+    result.map(drop)
+}
+
+/// Returns the default name of the project, and the directory whose commit the release records.
+/// `flags` are those that name the manifests, such as `-f shop.yaml`.
+fn source(flags: &[String]) -> (String, Option<PathBuf>) {
+    let first = flags.get(1).filter(|it| *it != "-");
+    // A pipe, such as `/dev/stdin`, has no name of its own.
+    let path = first.and_then(|it| std::fs::canonicalize(it).ok());
+    let Some(path) = path.filter(|it| it.is_file() || it.is_dir()) else {
+        return ("stdin".to_owned(), None);
+    };
+    let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+    let directory = if path.is_dir() { Some(&*path) } else { path.parent() };
+    (name, directory.map(PathBuf::from))
 }
 
 /// Applies the objects in order, and fails at the end if any was rejected. With

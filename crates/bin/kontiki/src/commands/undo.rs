@@ -1,25 +1,28 @@
 //! `kontiki undo KIND/NAME`: restores an earlier version of an object. It can also restore a
 //! deleted object, together with the objects that were deleted with it. With `--apply`, it undoes
-//! all changes of one `kontiki apply`.
+//! all changes of one `kontiki apply`. With `--project`, it goes back to an earlier release.
 
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use kontiki_actions::release::{self, Release};
+use kontiki_actions::release::{self, Project, Release};
+use kontiki_actions::undo::marks::project_of;
 use kontiki_actions::undo::{
     ApplyId, Content, RestoreOutcome, Rollback, RollbackOptions, RollbackOutcome, RollbackStep,
     undo,
 };
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_client::objects::ObjectClient;
+use kontiki_compose::releases::{self, LockArgs, UndoArgs};
 use kontiki_io::output;
 
 use super::history::ObjectArgs;
 
 #[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("whole").args(["apply", "project"]))]
 pub struct Args {
     /// The object, as deployment/web or deployment web
-    #[arg(value_name = "KIND/NAME", required_unless_present = "apply", num_args = 1..=2)]
+    #[arg(value_name = "KIND/NAME", required_unless_present_any = ["apply", "project"], num_args = 1..=2)]
     object: Vec<String>,
     /// The namespace of the object [default: the context's]
     #[arg(short, long)]
@@ -27,8 +30,12 @@ pub struct Args {
     /// Undo all changes of one `kontiki apply`, which has printed this ID
     #[arg(long, value_name = "ID", conflicts_with_all = ["object", "namespace", "to"])]
     apply: Option<ApplyId>,
-    /// With --apply: also overwrite later changes, and go on if some objects cannot be undone
-    #[arg(long, requires = "apply", conflicts_with = "object")]
+    /// Bring this whole project back to an earlier release, from `kontiki releases`
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["object", "delete_data", "failed"])]
+    project: Option<String>,
+    /// With --apply: also overwrite later changes, and go on if some objects cannot be undone. With
+    /// --project: also restore objects of another user that the role `edit` may not write
+    #[arg(long, requires = "whole", conflicts_with = "object")]
     force: bool,
     /// With --apply: also delete objects that hold data. These are claims, volumes and their
     /// owners, and namespaces and CRDs that are not empty
@@ -38,8 +45,8 @@ pub struct Args {
     /// is ready
     #[arg(long, requires = "apply", conflicts_with_all = ["object", "force", "delete_data", "dry_run"])]
     failed: bool,
-    /// The revision to restore, from `kontiki history` [default: take back the last change by a
-    /// user]
+    /// The revision to restore, from `kontiki history`, or with --project the number of a release
+    /// [default: take back the last change by a user]
     #[arg(long, value_name = "REVISION")]
     to: Option<u64>,
     /// Validate the change on the server without persisting it
@@ -50,6 +57,18 @@ pub struct Args {
 }
 
 pub async fn run(args: Args) -> Result<()> {
+    if let Some(name) = &args.project {
+        let namespace = args.namespace.clone().map_or_else(|| args.kubeconfig.namespace(), Ok)?;
+        let options = UndoArgs {
+            to: args.to,
+            dry_run: args.dry_run,
+            force: args.force,
+            timeout: release::TIMEOUT_SECONDS,
+            lock: LockArgs::default(),
+        };
+        let project = Project::new(&namespace, name);
+        return Box::pin(releases::undo(&args.kubeconfig, project, "undo", &options)).await;
+    }
     if let Some(id) = &args.apply {
         if args.failed {
             let timeout = Duration::from_secs(release::TIMEOUT_SECONDS);
@@ -73,6 +92,12 @@ pub async fn run(args: Args) -> Result<()> {
     }
     for note in &undone.notes {
         output::warn(&format!("{title}: {note}"));
+    }
+    if let Some(project) = project_of(&history.current_and_older().0.object) {
+        eprintln!(
+            "note: the other objects of the Compose project {project} stay as they are. To take \
+             back a whole release, use `kontiki compose undo`."
+        );
     }
     let contents = &undone.contents.objects;
     if !contents.is_empty() {

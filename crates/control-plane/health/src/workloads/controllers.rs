@@ -27,7 +27,7 @@ reasons! {
         severity: Warning,
         severity_note: "error if no pod of a workload serves",
         hold: Duration::from_mins(1),
-        page: "guides/undo#roll-back-a-failed-release",
+        page: "guides/releases#roll-back-a-failed-release",
         meaning: "A Deployment has exceeded `progressDeadlineSeconds`, and no pod shows a failure.",
     }
 }

@@ -188,7 +188,7 @@ fn is_controlled_pod(object: &Value) -> bool {
 }
 
 /// The path of the object that a request writes. `None` for reads, dry runs and subresources.
-fn written_object(method: &str, path: &str, body: &[u8]) -> Option<String> {
+pub(super) fn written_object(method: &str, path: &str, body: &[u8]) -> Option<String> {
     let (path, query) = path.split_once('?').unwrap_or((path, ""));
     if method == "GET" || query.contains("dryRun=") {
         return None;

@@ -14,7 +14,7 @@ use kontiki_client::api::Transport;
 use kontiki_client::https::Response;
 use tokio::time::{Instant, timeout};
 
-/// A request is retried for at most this long.
+/// By default, a request is retried for this long.
 pub const MAX_OUTAGE: Duration = Duration::from_secs(120);
 /// Requests need a timeout, because a server that loses power or its network does not close its
 /// connections.
@@ -26,12 +26,18 @@ pub(super) type Headers<'a> = &'a [(HeaderName, &'static str)];
 #[derive(Clone)]
 pub(super) struct Retrying {
     api: Arc<dyn Transport>,
+    /// For how long a request is retried.
+    patience: Duration,
     outage_ms: Arc<AtomicU64>,
 }
 
 impl Retrying {
     pub fn new(api: Arc<dyn Transport>) -> Self {
-        Self { api, outage_ms: Arc::default() }
+        Self::with_patience(api, MAX_OUTAGE)
+    }
+
+    pub fn with_patience(api: Arc<dyn Transport>, patience: Duration) -> Self {
+        Self { api, patience, outage_ms: Arc::default() }
     }
 
     /// The total time that requests have lost to failed attempts.
@@ -48,7 +54,10 @@ impl Retrying {
         headers: Headers<'_>,
         body: Bytes,
     ) -> Result<(Response, bool)> {
-        let mut attempts = Policy::within(MAX_OUTAGE, RETRY_INTERVAL).start();
+        if self.patience.is_zero() {
+            return Ok((self.api.request(method, path, headers, body).await?, false));
+        }
+        let mut attempts = Policy::within(self.patience, RETRY_INTERVAL).start();
         attempts.next().await;
         loop {
             let started = Instant::now();

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use kontiki_apimachinery::json::merge_patch;
 use kontiki_apimachinery::meta::Meta;
+use kontiki_client::api::Transport;
 use kontiki_client::https::Response;
 use kontiki_client::json::text;
 use serde_json::json;
@@ -191,7 +192,8 @@ async fn release(
     apply: impl AsyncFnOnce(&ObjectClient, &Server, &Notify) -> Result<()>,
 ) -> Outcome {
     let server = Arc::new(Server::default());
-    let release = Release::new(server.clone(), "shop".to_owned(), TIMEOUT).await.unwrap();
+    let release =
+        Release::new(Retrying::new(server.clone()), "shop".to_owned(), TIMEOUT).await.unwrap();
     apply_all(&release.objects, earlier).await.unwrap();
     server.0.lock().unwrap().writes.clear();
     let objects = release.client().await.unwrap();

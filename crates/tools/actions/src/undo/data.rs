@@ -43,7 +43,7 @@ pub(super) fn is_container(resource: &str) -> bool {
     matches!(resource, "namespaces" | "customresourcedefinitions.apiextensions.k8s.io")
 }
 
-pub(super) fn holds_data(object: &Value) -> bool {
+pub(crate) fn holds_data(object: &Value) -> bool {
     DATA_KINDS.contains(&text(&object["kind"]))
 }
 

@@ -32,7 +32,7 @@ pub const PULLED_IMAGE: &str = "kontiki.io/pulled-image";
 pub const NODE_PATH: &str = "kontiki.io/compose-node-path";
 
 /// The Compose project that an object belongs to.
-pub(crate) fn project_of(object: &Value) -> Option<&str> {
+pub fn project_of(object: &Value) -> Option<&str> {
     let labels = &object["metadata"]["labels"];
     let is_managed = labels["app.kubernetes.io/managed-by"] == "kontiki-compose";
     if is_managed { labels["app.kubernetes.io/part-of"].as_str() } else { None }

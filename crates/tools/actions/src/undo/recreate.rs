@@ -74,7 +74,7 @@ pub(super) fn is_kind(object: &Value, api_version: &str, kind: &str) -> bool {
 }
 
 /// A new object with the content of a deleted one.
-pub(super) fn fresh(deleted: &Value, notes: &mut Vec<String>) -> Value {
+pub(crate) fn fresh(deleted: &Value, notes: &mut Vec<String>) -> Value {
     let mut object = content_of(deleted);
     remove(&mut object, "/metadata", &["finalizers", "ownerReferences"]);
     for owner in Meta::new(deleted).owners() {

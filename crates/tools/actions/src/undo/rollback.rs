@@ -19,7 +19,7 @@ use kontiki_client::history::{ChangeType, History, ObjectRef, Version};
 use kontiki_client::objects::ObjectClient;
 use serde_json::{Value, json};
 
-pub(crate) use self::release::{Changed, ReleaseUndoer, Write, title_of};
+pub(crate) use self::release::{Changed, ReleaseUndoer, Write, take_back_change, title_of};
 use super::apply_id::ApplyId;
 use super::data::{self, DataGuard};
 use super::marks::{self, ROLLED_BACK_TO};

@@ -55,7 +55,7 @@ pub struct Change {
 }
 
 impl Change {
-    fn new(object: &Value, action: Action) -> Self {
+    pub fn new(object: &Value, action: Action) -> Self {
         let title = format!("{} {}", kind_of(object), name_of(object));
         Self { title, action, differences: Vec::new(), effect: None }
     }
@@ -172,7 +172,8 @@ async fn dry_run(cluster: &Cluster, object: &Value, stored: Option<&Value>) -> R
     })
 }
 
-fn compare(stored: &Value, new: &Value) -> Change {
+/// The change between two versions of an object.
+pub fn compare(stored: &Value, new: &Value) -> Change {
     let mut differences = between(&planned(stored), &planned(new));
     let action = if differences.is_empty() { Action::Unchanged } else { Action::Update };
     let is_internal = |it: &Difference| {

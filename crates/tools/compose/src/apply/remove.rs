@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Result;
+use kontiki_actions::release::late_deletion_rank;
 use kontiki_io::output;
 use serde_json::Value;
 
-use crate::cluster::{Cluster, Existing};
+use super::migrations;
+use crate::cluster::{Cluster, Existing, is_written_by_kontiki};
 use crate::load::Loaded;
 use crate::names::{NAME, is_same, is_workload, kind_of, label_of, name, name_of, unique_name};
 use crate::origin;
@@ -57,7 +59,14 @@ pub fn claim_names(key: &str, volume: &Value, label: &str) -> [String; 3] {
 
 /// Deletes the objects that the Compose file no longer defines. Volumes stay, and so do services
 /// that came from other Compose files.
-pub async fn outdated(cluster: &Cluster, project: &Project, keep_orphans: bool) -> Result<()> {
+///
+/// A service that can overlap with its successor is not deleted yet. Its objects are returned, in
+/// the rounds in which the caller deletes them once the new services are ready.
+pub async fn outdated<'a>(
+    cluster: &'a Cluster,
+    project: &Project,
+    keep_orphans: bool,
+) -> Result<Vec<Vec<&'a Value>>> {
     if !keep_orphans {
         origin::report(&cluster.existing, &project.storage.foreign);
     }
@@ -73,7 +82,12 @@ pub async fn outdated(cluster: &Cluster, project: &Project, keep_orphans: bool) 
              delete pvc -n {namespace} {name}`."
         );
     }
-    delete_all(cluster, &others).await
+    let mut rounds: BTreeMap<Option<u8>, Vec<&Value>> = BTreeMap::new();
+    for object in &others {
+        rounds.entry(late_deletion_rank(object, &others)).or_default().push(object);
+    }
+    delete_all(cluster, &rounds.remove(&None).unwrap_or_default()).await?;
+    Ok(rounds.into_values().collect())
 }
 
 pub fn find_outdated<'a>(
@@ -102,7 +116,7 @@ pub fn find_outdated<'a>(
     };
     let is_outdated =
         |it: &&Value| !is_wanted(it) && !is_left_alone(label_of(it, NAME)) && !is_needed(it);
-    existing.own.iter().filter(is_outdated).collect()
+    existing.own.iter().filter(is_outdated).filter(|it| is_written_by_kontiki(it)).collect()
 }
 
 /// Deletes workloads in the reverse order of their dependencies, and then the other objects.
@@ -114,6 +128,7 @@ pub async fn delete_all(cluster: &Cluster, objects: &[&Value]) -> Result<()> {
     }
     for round in rounds.values().rev() {
         for object in round {
+            migrations::warn_if_running(cluster, object).await?;
             delete(cluster, object).await?;
             let plural = cluster.objects.resource_of(object)?.plural;
             println!("  {plural}/{} deleted", name_of(object));
@@ -168,6 +183,28 @@ mod tests {
             assert!(kept.contains(claim), "{claim}");
         }
         assert!(!kept.contains("shop-own"));
+    }
+
+    #[test]
+    fn objects_with_copied_labels_are_not_deleted() {
+        let (project, _) = converted("services: {web: {image: a}}");
+        let web = project.services[0].workload.to_json();
+        let written_by = |manager: &str, name: &str, mut object: Value| {
+            object["metadata"]["name"] = name.into();
+            object["metadata"]["managedFields"] = serde_json::json!([{"manager": manager}]);
+            object
+        };
+        let service = serde_json::json!({"apiVersion": "v1", "kind": "Service",
+            "metadata": {"labels": web["metadata"]["labels"]}});
+        let objects = vec![
+            written_by("kubectl-expose", "web-http", service.clone()),
+            written_by("kubectl-create", "canary", web.clone()),
+            written_by("kontiki", "old", service),
+        ];
+        let existing = Existing::new("shop", "shop", objects).unwrap();
+        let outdated = find_outdated(&existing, &project, false);
+        assert_eq!(Vec::from_iter(outdated.into_iter().map(name_of)), ["old"]);
+        assert!(!existing.has("Service", "web-http"), "`down` would delete the user's Service");
     }
 
     #[test]

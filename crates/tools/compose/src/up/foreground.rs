@@ -126,7 +126,7 @@ pub(super) async fn run(
     let began = Instant::now();
     let mut signals = Signals::new()?;
     let is_started = tokio::select! {
-        started = super::start(target, loaded, args) => started.map(|_| true)?,
+        started = super::start(target, loaded, args) => started.map(|()| true)?,
         _ = signals.recv() => false,
     };
     let cluster = target.open_loaded(loaded).await?;

@@ -26,7 +26,7 @@ pub(crate) struct PreviewArgs {
 
 /// Prints the name of the cluster unless it is local, so that the user notices a wrong context
 /// before the build.
-pub(super) async fn name_cluster(kubeconfig: &KubeconfigArgs, cluster: &Cluster) -> Result<()> {
+pub(crate) async fn name_cluster(kubeconfig: &KubeconfigArgs, cluster: &Cluster) -> Result<()> {
     if !domains::is_local_cluster(cluster).await? {
         let context = kubeconfig.context_name()?;
         let server = kubeconfig.server()?;
@@ -66,7 +66,7 @@ pub(super) async fn show(
     Ok(())
 }
 
-fn print(change: &Change) {
+pub(crate) fn print(change: &Change) {
     let (mark, outcome, style) = match &change.action {
         Action::Create => ('+', "is created", Style::Good),
         Action::Update => ('~', change.effect.unwrap_or("is changed"), Style::Warning),

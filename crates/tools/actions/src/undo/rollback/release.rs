@@ -52,7 +52,32 @@ pub(crate) fn title_of(path: &str) -> String {
     percent_encoding::percent_decode_str(&path[start..]).decode_utf8_lossy().into_owned()
 }
 
+/// Takes the change from `before` to `after` out of `object`, even where the object has been
+/// changed again since.
+pub(crate) fn take_back_change(object: &mut Value, before: &Value, after: &Value) {
+    Merge::default().take_back(object, &content_of(before), &content_of(after), "");
+}
+
 impl Changed {
+    /// The change that has turned `before` into `after`; `None` if they have the same content. A
+    /// Job cannot be updated, so one with another UID counts as deleted and created again.
+    pub fn between(path: &str, before: Option<Value>, after: Option<Value>) -> Option<Self> {
+        let is_replaced = match (&before, &after) {
+            (Some(before), Some(after)) => {
+                before["kind"] == "Job" && Meta::new(before).uid() != Meta::new(after).uid()
+            }
+            _ => false,
+        };
+        let writes = if is_replaced {
+            vec![Write { before, after: None }, Write { before: None, after }]
+        } else if before.as_ref().map(content_of) == after.as_ref().map(content_of) {
+            return None;
+        } else {
+            vec![Write { before, after }]
+        };
+        Some(Self { path: path.to_owned(), title: title_of(path), writes })
+    }
+
     pub fn add(changes: &mut Vec<Self>, path: &str, write: Write) {
         match changes.iter_mut().find(|it| it.path == path) {
             Some(change) => change.writes.push(write),
@@ -144,12 +169,7 @@ impl Changed {
         let mut content = content_of(last);
         for Write { before, after } in self.writes.iter().rev() {
             if let (Some(before), Some(after)) = (before, after) {
-                Merge::default().take_back(
-                    &mut content,
-                    &content_of(before),
-                    &content_of(after),
-                    "",
-                );
+                take_back_change(&mut content, before, after);
             }
         }
         content
