@@ -29,6 +29,7 @@ mod oidc;
 mod operations;
 mod plan_and_explain;
 mod reconfigure;
+mod releases;
 mod retire;
 mod safe_output;
 mod settings;
