@@ -150,7 +150,7 @@ async fn delete_names_its_cluster_and_never_guesses() {
 fn start_never_leaves_another_cluster_current_under_its_own_name() {
     let home = Home(tempfile::tempdir().unwrap());
     home.run("start --name one --servers 1 --nodes 0");
-    // Like the kubeconfig of any other cluster, this one calls its context `kontiki`.
+    // Like the kubeconfig of any other cluster, this one has a context `kontiki`.
     let file = home.0.path().join(".kube/config");
     std::fs::write(&file, home.run("kubeconfig --name one")).unwrap();
     let cluster_id = |flags: &str| {

@@ -15,7 +15,7 @@ use anyhow::{Context as _, Result};
 pub(crate) use facts::CertificateFacts;
 pub use joins::JoinService;
 use kontiki_apiserver::TokenIssuer;
-use kontiki_client::kubeconfig;
+use kontiki_client::kubeconfig::{self, ClusterIdentity};
 use kontiki_config::{PKI, ServerConfig};
 use kontiki_consensus::PeerTls;
 use kontiki_io::files;
@@ -36,6 +36,7 @@ pub struct Authorities {
     pub clients: ClientCerts,
     dir: PathBuf,
     kubeconfig: PathBuf,
+    cluster: ClusterIdentity,
     addresses: Mutex<Addresses>,
     current: Mutex<Arc<Signers>>,
     /// The revision of the last rotation step that was adopted.
@@ -65,13 +66,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Authorities {
     /// Reads the CAs from the data directory. When a cluster first starts, generates the CAs and an
     /// administrator's kubeconfig.
-    pub fn load(config: &ServerConfig) -> Result<Self> {
+    pub fn load(config: &ServerConfig, cluster_id: &str) -> Result<Self> {
         let dir = config.data_dir.join(PKI);
         let signers = Signers::load(&dir)?;
         let authorities = Self {
             clients: ClientCerts::from_pem(signers.api.cert_pem())?,
             dir,
             kubeconfig: config.data_dir.join(kontiki_config::KUBECONFIG),
+            cluster: ClusterIdentity::of_servers(cluster_id),
             addresses: Mutex::new(Addresses::configured(config)),
             in_use: Mutex::new(kontiki_pki::bundle_digest(signers.api.cert_pem())),
             current: Mutex::new(Arc::new(signers)),
@@ -173,7 +175,14 @@ impl Authorities {
         let server = format!("https://{}", addresses.endpoint);
         let path = &self.kubeconfig;
         let ca_pem = api.cert_pem();
-        kubeconfig::write_with_replicas(path, &server, &addresses.replicas, ca_pem, &admin)
+        kubeconfig::write_for_cluster(
+            path,
+            &self.cluster,
+            &server,
+            &addresses.replicas,
+            ca_pem,
+            &admin,
+        )
     }
 
     /// The contents of `SERVER_FILES`, by name.

@@ -1,7 +1,9 @@
 //! kubeconfig files: which ones a command reads, and how Kontiki writes and updates its own.
 
 mod admin;
+mod contexts;
 mod failover;
+mod identity;
 mod merge;
 mod recognize;
 mod select;
@@ -11,10 +13,12 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Once, OnceLock};
 
-pub use admin::{write, write_with_replicas};
+pub use admin::{write, write_for_cluster};
 use anyhow::{Result, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+pub use contexts::{KnownContext, context_for};
+pub use identity::{ClusterIdentity, recorded_id};
 use kontiki_io::files;
 use kontiki_io::style::{self, Style};
 use merge::MergedKubeconfig;
@@ -24,10 +28,9 @@ pub use select::{NoCluster, Selection};
 
 use crate::config::ClientConfig;
 
-/// The name of the cluster and of the context in the kubeconfigs that Kontiki writes.
+/// The context of the default local cluster. The administrator's kubeconfig of any other cluster
+/// has a context of this name too, and the names of its other entries begin with it.
 const CONTEXT: &str = "kontiki";
-/// The name of the user in these kubeconfigs.
-const USER: &str = "kontiki-admin";
 /// The extension of a cluster entry that lists the endpoints of its replicas.
 const REPLICAS_EXTENSION: &str = "kontiki.io/replicas";
 
@@ -126,6 +129,17 @@ impl KubeconfigArgs {
         Ok(self.read()?.name().to_owned())
     }
 
+    /// Whether `--context` was given.
+    pub fn has_context_flag(&self) -> bool {
+        self.context.is_some()
+    }
+
+    /// Whether the selected context leads to a cluster of `kontiki start`. Any other cluster counts
+    /// as servers, even at a loopback address, which may be the end of a tunnel.
+    pub fn is_local(&self) -> Result<bool> {
+        Ok(self.read()?.is_local())
+    }
+
     /// These flags as command-line arguments.
     pub fn to_args(&self) -> Vec<String> {
         let file = self.kubeconfig.as_ref().map(|it| it.display().to_string());
@@ -167,6 +181,11 @@ impl KubeconfigArgs {
     }
 }
 
+/// The name of the administrator's user entry for the cluster entry `name`.
+pub fn user_of(name: &str) -> String {
+    format!("{name}-admin")
+}
+
 /// The files of `KUBECONFIG` that exist, each once. If none exists, the first is returned, so that
 /// the error names it.
 fn listed_files(variable: &OsStr) -> Vec<PathBuf> {
@@ -183,14 +202,15 @@ fn listed_files(variable: &OsStr) -> Vec<PathBuf> {
     files
 }
 
-/// The name and the server of the current context of the user with this home directory, unless its
-/// kubeconfig cannot be read or shows that the cluster is not Kontiki. No server is contacted.
-pub fn current_kontiki_context(home: &Path) -> Option<(String, ClientConfig)> {
+/// The name and the server of a context of the user with this home directory, by default the
+/// current one. Returns `None` if the kubeconfig cannot be read or shows that the cluster is not
+/// Kontiki. No server is contacted.
+pub fn kontiki_context(home: &Path, context: Option<&str>) -> Option<(String, ClientConfig)> {
     let mut files = listed_files(&std::env::var_os("KUBECONFIG").unwrap_or_default());
     if files.is_empty() {
         files.push(home.join(".kube/config"));
     }
-    let merged = MergedKubeconfig::read(&files, None).ok()?;
+    let merged = MergedKubeconfig::read(&files, context).ok()?;
     let is_foreign = recognize::from_kubeconfig(&merged).ok()? == Some(false);
     if is_foreign {
         return None;

@@ -11,7 +11,8 @@ use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_client::json::{items, text};
-use kontiki_client::kubeconfig::shared::entry_of;
+use kontiki_client::kubeconfig::shared::{entry_of, own_name};
+use kontiki_client::kubeconfig::{recorded_id, user_of};
 use kontiki_io::files;
 use kontiki_local::sudo::Caller;
 use serde_json::{Value, json};
@@ -19,8 +20,8 @@ use serde_json::{Value, json};
 use crate::access::digests;
 use crate::machine::remove_file;
 
-/// The name of the cluster and of the context in a replica's kubeconfig. Every entry that this
-/// module adds has a name that starts with it.
+/// The context that scripts rely on, because earlier releases gave this name to every cluster.
+/// Every entry that this module adds has a name that starts with it.
 const NAME: &str = "kontiki";
 /// A user entry is named like its context, followed by this suffix.
 const USER_SUFFIX: &str = "-admin";
@@ -119,63 +120,95 @@ fn read(path: &Path) -> Result<Value> {
 
 /// Returns whether the entry `name` in the user's kubeconfig is the cluster of this replica. It is
 /// if the two share a CA. The same address counts too, because the CAs may have been rotated. A
-/// loopback address does not count, because local clusters reuse such addresses.
+/// loopback address does not count, because local clusters reuse such addresses. An entry that
+/// records another cluster ID never counts.
 fn is_own(all: &Value, name: &str, own: &Value) -> bool {
-    let theirs = &entry_of(all, "clusters", name)["cluster"];
-    let ours = &entry_of(own, "clusters", NAME)["cluster"];
-    let authorities = |cluster: &Value| {
-        let pem = STANDARD.decode(text(&cluster["certificate-authority-data"]));
+    let theirs = entry_of(all, "clusters", name);
+    let ours = entry_of(own, "clusters", own_name(own));
+    if recorded_id(theirs).zip(recorded_id(ours)).is_some_and(|(first, second)| first != second) {
+        return false;
+    }
+    let authorities = |entry: &Value| {
+        let pem = STANDARD.decode(text(&entry["cluster"]["certificate-authority-data"]));
         digests(&String::from_utf8_lossy(&pem.unwrap_or_default()))
     };
-    let server = text(&ours["server"]);
+    let server = text(&ours["cluster"]["server"]);
     let trusted = authorities(ours);
     authorities(theirs).iter().any(|it| trusted.contains(it))
-        || (theirs["server"] == server && !server.starts_with("https://127."))
+        || (theirs["cluster"]["server"] == server && !server.starts_with("https://127."))
 }
 
-/// Adds or refreshes the entries of `own`, under the first name that no other cluster uses. Makes
-/// that context the current one, and returns its name.
+/// Refreshes the entries that `all` has for the cluster of `own`, whichever release has named them.
+/// If there are none, adds them under a name that no other cluster uses. Makes the context the
+/// current one, and returns its name.
 fn add(all: &mut Value, own: &Value) -> String {
-    let user_of = |name: &str| format!("{name}{USER_SUFFIX}");
-    let is_usable = |name: &str| {
-        let names = [name, name, &user_of(name)];
-        let mut entries = LISTS.iter().zip(names);
-        // A context of another cluster may have this name or this user.
-        let is_shared = items(&all["contexts"]).iter().any(|it| {
-            let has_name = it["name"] == name || it["context"]["user"] == user_of(name);
-            has_name && !is_own(all, text(&it["context"]["cluster"]), own)
-        });
-        (is_own(all, name, own) && !is_shared)
-            || entries.all(|(list, name)| entry_of(all, list, name).is_null())
-    };
-    let mut name = NAME.to_owned();
-    let mut number = 1;
-    while !is_usable(&name) {
-        number += 1;
-        name = format!("{NAME}-{number}");
+    let mut names = existing_names(all, own);
+    if names.is_empty() {
+        names.push(free_name(all, own_name(own)));
     }
-    let user = user_of(&name);
-    let cluster = &entry_of(own, "clusters", NAME)["cluster"];
-    let mut context = entry_of(all, "contexts", &name).clone();
-    // Keep an existing context, because the user may have set a namespace in it.
-    if context.is_null() {
-        context = json!({"name": name, "context": {"cluster": name, "user": user}});
+    for name in &names {
+        let cluster = &entry_of(own, "clusters", own_name(own))["cluster"];
+        let user = &entry_of(own, "users", &user_of(own_name(own)))["user"];
+        set_entry(all, "clusters", json!({"name": name, "cluster": cluster}));
+        set_entry(all, "users", json!({"name": user_of(name), "user": user}));
+        add_context(all, name, name);
     }
-    let new = [
-        json!({"name": name, "cluster": cluster}),
-        context,
-        json!({"name": user, "user": entry_of(own, "users", &user_of(NAME))["user"]}),
-    ];
-    for (list, new) in LISTS.into_iter().zip(new) {
-        let mut entries = items(&all[list]).to_vec();
-        match entries.iter_mut().find(|it| it["name"] == new["name"]) {
-            Some(entry) => *entry = new,
-            None => entries.push(new),
-        }
-        all[list] = entries.into();
+    let name = names.iter().find(|it| all[CURRENT] == **it).unwrap_or(&names[0]).clone();
+    // An entry `kontiki` of another cluster would be mistaken for the alias.
+    if entry_of(all, "clusters", NAME).is_null() {
+        add_context(all, NAME, &name);
     }
     all[CURRENT] = name.as_str().into();
     name
+}
+
+/// The names under which `all` has both the cluster of `own` and its administrator.
+fn existing_names(all: &Value, own: &Value) -> Vec<String> {
+    let is_refreshable = |name: &&str| {
+        let user = user_of(name);
+        // A context of another cluster may have this name or this user.
+        let is_shared = items(&all["contexts"]).iter().any(|it| {
+            let has_name = it["name"] == *name || it["context"]["user"] == user;
+            has_name && !is_own(all, text(&it["context"]["cluster"]), own)
+        });
+        let has_user = !entry_of(all, "users", &user).is_null();
+        name.starts_with(NAME) && has_user && is_own(all, name, own) && !is_shared
+    };
+    let names = items(&all["clusters"]).iter().map(|it| text(&it["name"]));
+    names.filter(is_refreshable).map(str::to_owned).collect()
+}
+
+/// Returns `wanted`, followed by a number if an entry of that name exists.
+fn free_name(all: &Value, wanted: &str) -> String {
+    let is_taken = |name: &str| {
+        let names = [name, name, &user_of(name)];
+        LISTS.iter().zip(names).any(|(list, name)| !entry_of(all, list, name).is_null())
+    };
+    let mut name = wanted.to_owned();
+    let mut number = 1;
+    while is_taken(&name) {
+        number += 1;
+        name = format!("{wanted}-{number}");
+    }
+    name
+}
+
+/// Adds a context for the cluster entry `cluster`. An existing context is kept, because it may
+/// contain a namespace or belong to another cluster.
+fn add_context(all: &mut Value, name: &str, cluster: &str) {
+    if entry_of(all, "contexts", name).is_null() {
+        let context = json!({"cluster": cluster, "user": user_of(cluster)});
+        set_entry(all, "contexts", json!({"name": name, "context": context}));
+    }
+}
+
+fn set_entry(all: &mut Value, list: &str, new: Value) {
+    let mut entries = items(&all[list]).to_vec();
+    match entries.iter_mut().find(|it| it["name"] == new["name"]) {
+        Some(entry) => *entry = new,
+        None => entries.push(new),
+    }
+    all[list] = entries.into();
 }
 
 /// Removes the administrator's contexts for this cluster. Also removes the cluster and user entries
@@ -206,6 +239,7 @@ fn remove(all: &mut Value, own: &Value) {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_client::kubeconfig::{ClusterIdentity, write_for_cluster};
     use kontiki_pki::{Authority, Subject};
 
     use super::*;
@@ -214,6 +248,51 @@ mod tests {
         let admin = authority.issue(&Subject::admin()).unwrap();
         kontiki_client::kubeconfig::write(path, server, authority.cert_pem(), &admin).unwrap();
         read(path).unwrap()
+    }
+
+    /// The kubeconfig that a replica writes today.
+    fn named_kubeconfig(dir: &Path, id: &str, server: &str, authority: &Authority) -> Value {
+        let path = dir.join(id);
+        let admin = authority.issue(&Subject::admin()).unwrap();
+        let identity = ClusterIdentity::of_servers(id);
+        write_for_cluster(&path, &identity, server, &[], authority.cert_pem(), &admin).unwrap();
+        read(&path).unwrap()
+    }
+
+    fn names<'a>(all: &'a Value, list: &str) -> Vec<&'a str> {
+        items(&all[list]).iter().map(|it| text(&it["name"])).collect()
+    }
+
+    #[test]
+    fn each_cluster_gets_its_own_name_and_the_first_also_the_alias() {
+        let dir = tempfile::tempdir().unwrap();
+        // The second cluster was installed at the address of the first.
+        let [first, second] = ["a", "b"].map(|id| {
+            let authority = Authority::generate(id).unwrap();
+            named_kubeconfig(dir.path(), id, "https://10.0.0.1:6443", &authority)
+        });
+        let mut all = json!({});
+        for _ in 0..2 {
+            assert_eq!(add(&mut all, &first), "kontiki-a");
+            assert_eq!(add(&mut all, &second), "kontiki-b");
+        }
+        assert_eq!(names(&all, "contexts"), ["kontiki-a", "kontiki", "kontiki-b"]);
+        assert_eq!(names(&all, "users"), ["kontiki-a-admin", "kontiki-b-admin"]);
+        assert_eq!(entry_of(&all, "contexts", NAME)["context"]["cluster"], "kontiki-a");
+        remove(&mut all, &first);
+        assert_eq!(names(&all, "contexts"), ["kontiki-b"]);
+    }
+
+    #[test]
+    fn entries_of_an_earlier_release_are_refreshed_under_their_name() {
+        let dir = tempfile::tempdir().unwrap();
+        let authority = Authority::generate("a").unwrap();
+        let mut all = kubeconfig(&dir.path().join("config"), "https://10.0.0.1:6443", &authority);
+        let own = named_kubeconfig(dir.path(), "a", "https://10.0.0.2:6443", &authority);
+        assert_eq!(add(&mut all, &own), NAME);
+        assert_eq!(names(&all, "contexts"), [NAME]);
+        assert_eq!(all["clusters"][0]["cluster"]["server"], "https://10.0.0.2:6443");
+        assert_eq!(all["users"][0]["user"], own["users"][0]["user"]);
     }
 
     #[test]

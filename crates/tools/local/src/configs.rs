@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use kontiki_apimachinery::volumes::MACHINE_LABEL;
-use kontiki_client::kubeconfig;
+use kontiki_client::kubeconfig::{self, ClusterIdentity};
 use kontiki_config::identity::{IDENTITY, Identity};
 use kontiki_config::{AgentConfig, LOCAL_CLUSTER_LABEL, MemberConfig, STORE, ServerConfig};
 use kontiki_io::files;
@@ -129,7 +129,9 @@ pub fn write(
     let token_key = kontiki_pki::token_key(&pki)?;
     let admin = api.ensure(&pki, "admin", &Subject::admin())?;
     let server = format!("https://{}", loopback(settings.port));
-    kubeconfig::write(&layout.kubeconfig(), &server, api.cert_pem(), &admin)?;
+    let cluster = ClusterIdentity::local(&settings.cluster_id, clusters::context(layout));
+    let path = layout.kubeconfig();
+    kubeconfig::write_for_cluster(&path, &cluster, &server, &[], api.cert_pem(), &admin)?;
     if !layout.admin_token().exists() {
         files::write_private(&layout.admin_token(), kontiki_pki::random_hex(16).as_bytes())?;
     }

@@ -147,11 +147,20 @@ pub fn added_context(layout: &Layout) -> Option<String> {
 /// Returns the user's current context if it leads to another Kontiki cluster than this one. Under
 /// sudo, the caller's context is checked.
 pub fn other_current_context(layout: &Layout) -> Option<String> {
+    other_context(layout, None)
+}
+
+/// Whether the usual name of this cluster's context leads the user to another Kontiki cluster.
+pub fn is_usual_context_taken(layout: &Layout) -> bool {
+    clusters::context(layout).is_some_and(|usual| other_context(layout, Some(&usual)).is_some())
+}
+
+fn other_context(layout: &Layout, context: Option<&str>) -> Option<String> {
     let (name, current) = match Caller::find() {
         Some(caller) => {
-            caller.act(|| Ok(kubeconfig::current_kontiki_context(&caller.home))).ok()?
+            caller.act(|| Ok(kubeconfig::kontiki_context(&caller.home, context))).ok()?
         }
-        None => kubeconfig::current_kontiki_context(&clusters::home()),
+        None => kubeconfig::kontiki_context(&clusters::home(), context),
     }?;
     // If the cluster's files are damaged, only the context's name can be compared.
     let is_same = leads_to(&current, layout).unwrap_or_else(|| is_possible_context(layout, &name));

@@ -455,9 +455,9 @@ fn print_next_steps(layout: &Layout, settings: &Settings) {
     println!("  kontiki status");
 }
 
-/// Warns if the current context still leads to another Kontiki cluster. If that context has the
-/// name that this cluster would get, the user could not notice the mistake, so a detached start
-/// fails instead.
+/// Warns if the current context still leads to another Kontiki cluster. If the name that this
+/// cluster would get leads to another cluster too, the user could not notice the mistake, so a
+/// detached start fails instead.
 fn check_current_context(layout: &Layout, is_detached: bool) -> Result<()> {
     let Some(context) = kubeconfigs::other_current_context(layout) else {
         return Ok(());
@@ -466,7 +466,9 @@ fn check_current_context(layout: &Layout, is_detached: bool) -> Result<()> {
         "the cluster is running, but the current context {context:?} still leads to another \
          cluster. Export KUBECONFIG as shown above before you run other commands."
     );
-    if is_detached && kubeconfigs::is_possible_context(layout, &context) {
+    let is_mistakable = kubeconfigs::is_possible_context(layout, &context)
+        || kubeconfigs::is_usual_context_taken(layout);
+    if is_detached && is_mistakable {
         bail!(message);
     }
     output::warn(&message);

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 use kontiki_failover::{Failure, NoReplica, ReplicaPicker};
 use kontiki_proto::cluster::WatchReplicasResponse;
 
-use super::{CONTEXT, KubeconfigArgs};
+use super::KubeconfigArgs;
 use crate::api::ApiClient;
 use crate::config::ClientConfig;
 use crate::grpc;
@@ -34,7 +34,7 @@ impl KubeconfigArgs {
         let client_config = self.resolve(&config).await?;
         let listed = config.replicas()?;
         // The context of a single replica is chosen in order to talk to exactly that one.
-        let is_single = config.cluster_name().starts_with(&format!("{CONTEXT}-"));
+        let is_single = config.is_single_replica();
         // A URL with a path points to a reverse proxy, which hides the replicas.
         let is_proxied = !client_config.base_path().is_empty();
         if is_proxied || (listed.is_none() && (is_single || client_config.is_local())) {

@@ -13,8 +13,10 @@ use kontiki_pki::{CertKeyPair, elliptic};
 use kube_client::config::{AuthInfo, Cluster, Context, ExecConfig, Kubeconfig, KubeconfigError};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize as _;
+use serde_json::Value;
 
-use super::REPLICAS_EXTENSION;
+use super::shared::LOCAL_EXTENSION;
+use super::{CONTEXT, REPLICAS_EXTENSION, identity};
 use crate::config::{ClientConfig, ConnectOptions};
 
 /// One or more kubeconfig files, with a selected context.
@@ -83,14 +85,36 @@ impl MergedKubeconfig {
 
     /// The endpoints of the cluster's replicas, if the file lists them.
     pub fn replicas(&self) -> Result<Option<Vec<String>>> {
-        self.cluster
-            .extensions
-            .iter()
-            .flatten()
-            .find(|entry| entry.name == REPLICAS_EXTENSION)
-            .map(|entry| Vec::deserialize(&entry.extension["endpoints"]))
+        self.extension(REPLICAS_EXTENSION)
+            .map(|extension| Vec::deserialize(&extension["endpoints"]))
             .transpose()
             .with_context(|| format!("{}: invalid extension {REPLICAS_EXTENSION}", self.files))
+    }
+
+    /// The cluster's ID, if the file records it.
+    pub fn recorded_id(&self) -> Option<&str> {
+        self.extension(identity::EXTENSION)?["id"].as_str()
+    }
+
+    /// Whether `kontiki start` has written the cluster entry, and its address is unchanged.
+    pub fn is_local(&self) -> bool {
+        let marks = [(identity::EXTENSION, "localServer"), (LOCAL_EXTENSION, "server")];
+        let mut marked = marks.iter().filter_map(|(name, key)| self.extension(name)?[key].as_str());
+        marked.any(|server| self.cluster.server.as_deref() == Some(server))
+    }
+
+    /// Whether the context is one of those that lead to exactly one replica.
+    pub fn is_single_replica(&self) -> bool {
+        self.cluster_name().starts_with(&format!("{CONTEXT}-"))
+            && self.cluster.extensions.as_ref().is_none_or(|all| {
+                let of_clusters = [REPLICAS_EXTENSION, LOCAL_EXTENSION, identity::EXTENSION];
+                !all.iter().any(|entry| of_clusters.contains(&entry.name.as_str()))
+            })
+    }
+
+    fn extension(&self, name: &str) -> Option<&Value> {
+        let mut extensions = self.cluster.extensions.iter().flatten();
+        extensions.find(|entry| entry.name == name).map(|entry| &entry.extension)
     }
 
     /// The server, its authorities, and the credentials that come from files.
@@ -233,6 +257,15 @@ impl MergedKubeconfig {
 
 fn non_empty(text: Option<&str>) -> Option<&str> {
     text.filter(|text| !text.is_empty())
+}
+
+/// The names of the contexts in these files.
+pub(super) fn context_names(paths: &[PathBuf]) -> Result<Vec<String>> {
+    let mut names = Vec::new();
+    for path in paths {
+        names.extend(read_file(path)?.contexts.into_iter().map(|entry| entry.name));
+    }
+    Ok(names)
 }
 
 pub(super) fn read_file(path: &Path) -> Result<Kubeconfig> {

@@ -182,7 +182,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::kubeconfig::{tests, write_with_replicas};
+    use crate::kubeconfig::{ClusterIdentity, tests, write_for_cluster};
 
     struct Home {
         files: DefaultFiles,
@@ -214,7 +214,8 @@ mod tests {
             let ca = authority(API_CA_NAME);
             let pair = tests::pair("CERT\n");
             let server = "https://127.0.0.1:2";
-            write_with_replicas(&home.files.local, server, &replicas, &ca, &pair).unwrap();
+            let identity = ClusterIdentity::local("a", Some(CONTEXT.to_owned()));
+            write_for_cluster(&home.files.local, &identity, server, &replicas, &ca, &pair).unwrap();
             home
         }
 

@@ -2,9 +2,9 @@
 //! `down --purge` removes it.
 //!
 //! This only applies to the default cluster and to named clusters. Entries of other clusters are
-//! never changed. The name of an entry does not show which cluster it belongs to, because every
-//! Kontiki cluster calls its entries `kontiki`. A loopback address does not show it either, because
-//! the address may be a tunnel or a gateway.
+//! never changed. The name of an entry does not show which cluster it belongs to, because the
+//! kubeconfig of every Kontiki cluster has a context `kontiki`. A loopback address does not show it
+//! either, because the address may be a tunnel or a gateway.
 
 use std::path::Path;
 
@@ -14,7 +14,7 @@ use base64::engine::general_purpose::STANDARD;
 use kontiki_io::files;
 use serde_json::{Value, json};
 
-use super::{CONTEXT, USER};
+use super::{CONTEXT, recorded_id, user_of};
 use crate::json::{items, text};
 
 const CURRENT: &str = "current-context";
@@ -22,7 +22,7 @@ const AUTHORITIES: &str = "certificate-authority-data";
 /// The extension that marks a cluster entry as written by `up`. The next cluster of that name may
 /// replace a marked entry. The extension repeats the server's address, so the mark becomes invalid
 /// if the user changes the address.
-const LOCAL_EXTENSION: &str = "kontiki.io/local-cluster";
+pub(super) const LOCAL_EXTENSION: &str = "kontiki.io/local-cluster";
 /// Appended to the name of a local cluster's context if another cluster has that name. Names of
 /// local clusters contain no dot, so the result cannot clash with the usual context of another
 /// local cluster.
@@ -38,7 +38,7 @@ fn entries(context: &str) -> [(&'static str, String); 3] {
     [
         ("clusters", context.to_owned()),
         ("contexts", context.to_owned()),
-        ("users", USER.replace(CONTEXT, context)),
+        ("users", user_of(context)),
     ]
 }
 
@@ -68,7 +68,7 @@ pub fn add_as(file: &Path, own: &Path, context: &str) -> Result<bool> {
         return Ok(false);
     }
     let user = keys[2].1.clone();
-    for ((list, name), (_, own_name)) in keys.into_iter().zip(entries(CONTEXT)) {
+    for ((list, name), (_, own_name)) in keys.into_iter().zip(entries(own_name(&own))) {
         let mut new = entry_of(&own, list, &own_name).clone();
         new["name"] = name.as_str().into();
         if list == "contexts" {
@@ -113,6 +113,10 @@ pub fn remove_as(file: &Path, own: &Path, context: &str) -> Result<()> {
     }
     let keeps_context = is_context_taken(&all, context);
     let keeps_user = is_user_taken(std::slice::from_ref(&all), context);
+    // A copy of the cluster's own kubeconfig has the context `kontiki` as an alias.
+    if let Some(contexts) = all["contexts"].as_array_mut() {
+        contexts.retain(|it| it["name"] != CONTEXT || it["context"]["cluster"] != context);
+    }
     let mut n_left = 0;
     for ((list, name), is_kept) in
         entries(context).into_iter().zip([false, keeps_context, keeps_user])
@@ -174,7 +178,7 @@ fn is_context_taken(config: &Value, name: &str) -> bool {
 /// Whether a context of another cluster uses the user entry of the context `name`. Cluster entries
 /// that share a CA, such as the entries for single replicas, count as the same cluster.
 fn is_user_taken(configs: &[Value], name: &str) -> bool {
-    let user = USER.replace(CONTEXT, name);
+    let user = user_of(name);
     let merged_cluster = |name: &str| {
         let mut entries = configs.iter().map(|config| cluster(config, name));
         entries.find(|it| !it.is_null()).unwrap_or(&Value::Null)
@@ -191,8 +195,18 @@ fn is_user_taken(configs: &[Value], name: &str) -> bool {
 /// kubeconfig that it is run with.
 fn has_own_cluster(config: &Value, own: &Value, name: &str) -> bool {
     let entry = cluster(config, name);
-    server(own, CONTEXT).is_some_and(|own| entry["server"] == own)
-        && (is_marked_as_local(entry) || share_authority(entry, cluster(own, CONTEXT)))
+    server(own, own_name(own)).is_some_and(|own| entry["server"] == own)
+        && (is_marked_as_local(entry) || share_authority(entry, cluster(own, own_name(own))))
+}
+
+/// The name that an administrator's kubeconfig has for its cluster. This is `kontiki` in the
+/// kubeconfigs of the default local cluster and of earlier releases.
+pub fn own_name(own: &Value) -> &str {
+    let cluster_of = |context| entry_of(own, "contexts", context)["context"]["cluster"].as_str();
+    let selected = cluster_of(CONTEXT).or_else(|| cluster_of(text(&own[CURRENT])));
+    let id = selected.and_then(|name| recorded_id(entry_of(own, "clusters", name)));
+    let is_unique = |it: &&Value| it["name"] != CONTEXT && id.is_some() && recorded_id(it) == id;
+    items(&own["clusters"]).iter().find(is_unique).map_or(CONTEXT, |it| text(&it["name"]))
 }
 
 fn share_authority(first: &Value, second: &Value) -> bool {
@@ -335,7 +349,7 @@ mod tests {
         for mut before in [
             other(CONTEXT, "prod", "anna"),
             other("prod", CONTEXT, "anna"),
-            other("prod", "prod", USER),
+            other("prod", "prod", "kontiki-admin"),
         ] {
             write(&file, &before).unwrap();
             assert!(!add(&file, &own).unwrap(), "{before}");
@@ -375,6 +389,23 @@ mod tests {
         std::fs::copy(&own, &file).unwrap();
         assert!(!is_taken(&[&file], &own, CONTEXT).unwrap());
         remove(&file, &own).unwrap();
+        assert!(!file.exists());
+    }
+
+    #[test]
+    fn entries_are_taken_from_a_kubeconfig_that_names_them_after_its_cluster() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("config");
+        let own = dir.path().join("own");
+        let identity = super::super::ClusterIdentity::local("a", Some("kontiki-dev".to_owned()));
+        let pair = crate::kubeconfig::tests::pair("CERT\n");
+        let server = "https://127.0.0.1:1";
+        super::super::write_for_cluster(&own, &identity, server, &[], "CA\n", &pair).unwrap();
+        assert!(add_as(&file, &own, "kontiki-dev").unwrap());
+        assert_eq!(super::super::read(&file).unwrap().identity, Some(pair));
+
+        std::fs::copy(&own, &file).unwrap();
+        remove_as(&file, &own, "kontiki-dev").unwrap();
         assert!(!file.exists());
     }
 
