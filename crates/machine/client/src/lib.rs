@@ -3,7 +3,8 @@
 //! [`kubeconfig`] resolves a context to the settings in [`config`]. With those, [`api`] and
 //! [`objects`] make REST requests through `kube-client`, [`grpc`] calls the administrative
 //! services, [`exec`] runs commands in containers, and [`https`] is a bare client for benchmarks.
-//! The other modules interpret objects for several commands.
+//! [`safeguards`] keeps users from changing the wrong cluster. The other modules interpret objects
+//! for several commands.
 
 pub mod api;
 pub mod config;
@@ -21,6 +22,7 @@ pub mod kubeconfig;
 pub mod manifests;
 pub mod objects;
 pub mod pod_problems;
+pub mod safeguards;
 pub mod secrets;
 pub mod settings;
 mod transport;

@@ -6,9 +6,11 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, ensure};
+use kontiki_client::safeguards;
 use serde_json::Value;
 
 use crate::cluster::{Cluster, Existing, is_named};
+use crate::command::ProjectArgs;
 use crate::lifecycle::{self, StopArgs};
 use crate::load::Loaded;
 use crate::names::{NAME, kind_of, label_of, name_of};
@@ -16,7 +18,7 @@ use crate::service::is_headless;
 use crate::storage::CLAIM;
 use crate::storage::anonymous::is_anonymous;
 use crate::workload::{Record, Workload};
-use crate::{apply, origin, ps};
+use crate::{apply, data_loss, origin, ps};
 
 const NOTHING_TO_REMOVE: &str = "No stopped containers";
 
@@ -36,7 +38,12 @@ pub struct RmArgs {
 }
 
 /// `file` is the Compose file, if the project's name came from it.
-pub async fn run(cluster: &Cluster, file: Option<&Loaded>, mut args: RmArgs) -> Result<()> {
+pub(crate) async fn run(
+    target: &ProjectArgs,
+    cluster: &Cluster,
+    file: Option<&Loaded>,
+    mut args: RmArgs,
+) -> Result<()> {
     cluster.check_services(&args.services)?;
     if args.services.is_empty()
         && let Some(file) = file
@@ -66,10 +73,19 @@ pub async fn run(cluster: &Cluster, file: Option<&Loaded>, mut args: RmArgs) -> 
     }
     let services = workloads.iter().flat_map(|it| Record::of(it).services.into_values());
     println!("Going to remove {}", Vec::from_iter(services).join(", "));
-    if args.force || confirm()? {
-        apply::delete_all(cluster, &objects(&cluster.existing, &workloads, args.volumes)).await?;
+    let objects = objects(&cluster.existing, &workloads, args.volumes);
+    if !args.force && !target.confirm.yes {
+        // As in Docker Compose, `rm` asks on any cluster, and also reads the answer from a pipe.
+        if let Some(servers) = safeguards::describe_servers(&target.kubeconfig)? {
+            for volume in data_loss::volumes(cluster, &objects) {
+                eprintln!("Going to delete {volume}, on the cluster {servers}");
+            }
+        }
+        if !confirm()? {
+            return Ok(());
+        }
     }
-    Ok(())
+    apply::delete_all(cluster, &objects).await
 }
 
 fn confirm() -> Result<bool> {

@@ -22,6 +22,7 @@ use http::header::CONTENT_TYPE;
 use kontiki_apimachinery::volumes::LOCAL_PATH;
 use kontiki_client::api::ApiClient;
 use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_client::safeguards::ConfirmArgs;
 use kontiki_io::format::FormatArgs;
 use kontiki_io::output;
 pub use kontiki_volume_backup::Backup;
@@ -44,7 +45,12 @@ enum Action {
     /// Attach an orphaned directory to a claim as its volume
     Adopt(adopt::Args),
     /// Delete an orphaned directory with all its files
-    Delete(Orphan),
+    Delete {
+        #[command(flatten)]
+        orphan: Orphan,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
+    },
     /// Back up a claim now
     Backup(backups::ClaimArgs),
     /// List the backups of a claim, or the last backup of each claim
@@ -108,7 +114,7 @@ async fn run_action(args: Args) -> Result<()> {
     match args.action {
         Action::List(args) => list(args).await,
         Action::Adopt(args) => adopt::run(args).await,
-        Action::Delete(args) => delete(args).await,
+        Action::Delete { orphan, confirm } => delete(orphan, confirm).await,
         Action::Backup(args) => backups::back_up(args).await,
         Action::Backups(args) => backups::list(args).await,
         Action::Restore(args) => restore::run(args).await,
@@ -132,7 +138,7 @@ async fn list(args: List) -> Result<()> {
     Ok(())
 }
 
-async fn delete(args: Orphan) -> Result<()> {
+async fn delete(args: Orphan, confirm: ConfirmArgs) -> Result<()> {
     let client = args.kubeconfig.api_client().await?;
     let directory = args.find(&client).await?;
     inventory::check_orphaned(&directory)?;
@@ -143,7 +149,12 @@ async fn delete(args: Orphan) -> Result<()> {
              outdated copy. First choose one of the two with `kontiki volume adopt --replace`."
         );
     }
-    let Directory { node, name, .. } = directory;
+    let Directory { node, name, claim, .. } = directory;
+    let mut data = format!("the directory {name} on node {node}");
+    if let Some(claim) = claim {
+        data += &format!(", last used by the claim {claim}");
+    }
+    confirm.confirm_deletion(&args.kubeconfig, &[data])?;
     let deleting = call_driver(&client, &node, "DeleteVolume", json!({"volume_id": name}));
     deleting.await.with_context(|| format!("node {node} failed to delete {name}"))?;
     println!("Deleted {name} on node {node}.");

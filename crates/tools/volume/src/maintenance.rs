@@ -6,6 +6,7 @@ use clap::Subcommand;
 use futures::future::LocalBoxFuture;
 use kontiki_client::api::ApiClient;
 use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_client::safeguards::ConfirmArgs;
 use kontiki_io::format::FormatArgs;
 use kontiki_io::output::{self, single_line};
 use kontiki_volume_backup::api::{
@@ -36,6 +37,8 @@ enum Action {
         claim: ClaimName,
         /// The backup, as `kontiki backup verify` or `kontiki volume backups` shows it
         id: String,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
     },
     /// Resume backups at a destination that has lost its backups. This deletes nothing
     Reset,
@@ -58,7 +61,9 @@ pub fn run(args: Args) -> LocalBoxFuture<'static, Result<()>> {
         let client = args.kubeconfig.api_client().await?;
         match args.action {
             Action::Verify(args) => verify(&client, args).await,
-            Action::Delete { claim, id } => {
+            Action::Delete { claim, id, confirm } => {
+                let data = format!("the backup {id} of the claim {claim}");
+                confirm.confirm_deletion(&args.kubeconfig, &[data])?;
                 let id: String = order(&client, &claim, "delete", &id).await?;
                 println!("Deleted the backup {} of {claim}.", abbreviate(&id));
                 Ok(())

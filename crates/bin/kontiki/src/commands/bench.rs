@@ -150,6 +150,7 @@ async fn against_cluster(args: Args) -> Result<Report> {
         BENCHES.iter().find(|bench| bench.name == args.name).context("unknown benchmark")?;
     let local = args.data_dir.as_deref().map(Layout::new);
     let kubeconfig = args.kubeconfig.or_file(local.as_ref().map(Layout::kubeconfig));
+    kontiki_client::safeguards::name_cluster(&kubeconfig);
     let load = BenchParams {
         client: Client::new(kubeconfig.load().await?)?,
         connections: args.connections.unwrap_or(bench.default_connections).max(1),
