@@ -44,6 +44,7 @@ export async function userWithFewRightsSeesLessAndNoErrors({ open }) {
     assert.deepEqual(await sections.allTextContents(), [
       'Overview',
       'Search',
+      'Projects',
       'Applications',
       'Pods',
       'All kinds',

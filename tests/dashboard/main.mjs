@@ -18,6 +18,7 @@ import * as markup from './markup.mjs';
 import * as objects from './objects.mjs';
 import * as onCall from './on-call.mjs';
 import * as phone from './phone.mjs';
+import * as projects from './projects.mjs';
 import { launchBrowser, newPage } from './support/browser.mjs';
 import { startKontiki } from './support/cluster.mjs';
 import * as terminal from './terminal.mjs';
@@ -25,7 +26,7 @@ import * as views from './views.mjs';
 import * as volumeBackups from './volume-backups.mjs';
 
 // The last one leaves the cluster with a replica less.
-const features = [views, objects, explanations, changes, access, terminal, graphs, volumeBackups, onCall];
+const features = [views, projects, objects, explanations, changes, access, terminal, graphs, volumeBackups, onCall];
 const tests = [...features, markup, keyboard, phone, failover]
   .flatMap(Object.entries)
   .filter(([name]) => name.match(process.argv[2] ?? ''));

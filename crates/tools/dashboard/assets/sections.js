@@ -38,6 +38,8 @@ const nodePage = lazyPage(async () => (await import('./views/node.js')).nodePage
 const objectPage = lazyPage(async () => (await import('./views/object.js')).objectPage);
 const objectsPage = lazyPage(async () => (await import('./views/objects.js')).objectsPage);
 const podPage = lazyPage(async () => (await import('./views/pod.js')).podPage);
+const projectPage = lazyPage(async () => (await import('./views/projects.js')).projectPage);
+const projectsPage = lazyPage(async () => (await import('./views/projects.js')).projectsPage);
 const routesPage = lazyPage(async () => (await import('./views/routes.js')).routesPage);
 const searchPage = lazyPage(async () => (await import('./views/search.js')).searchPage);
 const servicesPage = lazyPage(async () => (await import('./views/services.js')).servicesPage);
@@ -48,6 +50,15 @@ const yamlPage = lazyPage(async () => (await import('./views/yaml.js')).yamlPage
 export const SECTIONS = [
   { path: '', title: 'Overview', icon: 'overview', shortcut: 'o', isVisible: () => true, page: overviewPage },
   { path: 'search', title: 'Search', icon: 'search', shortcut: 'f', isVisible: () => true, page: searchPage },
+  {
+    path: 'projects',
+    title: 'Projects',
+    group: 'Workloads',
+    icon: 'projects',
+    shortcut: 'r',
+    isVisible: () => WORKLOADS.some((resource) => may('list', resource, scope())),
+    page: (namespace, name) => (name ? projectPage(namespace, name) : projectsPage()),
+  },
   {
     path: 'applications',
     title: 'Applications',

@@ -177,7 +177,7 @@ impl State {
         let endpoint = crate::endpoint_of(&request).map(str::to_owned);
         let is_api = matches!(
             request.uri().path().split('/').nth(1),
-            Some("api" | "apis" | "findings" | "version" | "volumebackups")
+            Some("api" | "apis" | "findings" | "releases" | "version" | "volumebackups")
         );
         let answer = match endpoint.as_deref() {
             None if !is_api => return Ok(assets::serve(&request)),

@@ -7,6 +7,7 @@ import { applications, workloadsOf } from '../model/applications.js';
 import { eventsOf } from '../model/events.js';
 import { kindId } from '../model/kinds.js';
 import { isUnwell } from '../model/pods.js';
+import { imageNames } from '../model/releases.js';
 import { findingsCard } from '../ui/findings.js';
 import { historyButton, logsButton, openButton, yamlButton } from '../ui/links.js';
 import { eventCard, podTable } from '../ui/lists.js';
@@ -38,6 +39,7 @@ export function applicationPage(namespace, plural, name) {
   const isFailing = tone === 'bad' || tone === 'warn' || app.pods.some((pod) => pod.problem && !pod.isFinished);
   const pods = [...app.pods].sort((a, b) => Number(isUnwell(b)) - Number(isUnwell(a)));
   const target = { kind: kindId(app), namespace, name };
+  const nameImage = imageNames(namespace);
   const exposure = exposureOf(app);
   return {
     title: name,
@@ -59,7 +61,7 @@ export function applicationPage(namespace, plural, name) {
         'div.card.padded',
         facts([
           [app.schedule ? 'Schedule' : 'Rollout', rolloutBar(app)],
-          ['Images', app.images.map((image) => h('p', image))],
+          ['Images', app.images.map((image) => h('p', { title: image }, nameImage(namespace, image)))],
           ['Part of', app.partOf],
           ['Uses', referenceLinks(app)],
           ['Created', age(app.created, ' ago')],

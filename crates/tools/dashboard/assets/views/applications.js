@@ -6,6 +6,7 @@ import { search } from '../lib/lists.js';
 import { param } from '../lib/router.js';
 import { applications } from '../model/applications.js';
 import { findings } from '../model/findings.js';
+import { imageNames } from '../model/releases.js';
 import { scope } from '../model/scope.js';
 import { searchBox, segments } from '../ui/controls.js';
 import { uncheckedNote } from '../ui/findings.js';
@@ -21,9 +22,11 @@ import { pagedTable } from '../ui/table.js';
 /** @returns {import('../ui/shell.js').Page} */
 export function applicationsPage() {
   const all = applications(scope());
+  const nameImage = imageNames(scope());
+  const imagesOf = (/** @type {Application} */ app) => app.images.map((image) => nameImage(app.namespace, image));
   const chosen = param('show') ? all.items.filter(({ tone }) => tone !== 'ok' && tone !== 'idle') : all.items;
   const shown = search(chosen, param('q'), (app) =>
-    [app.namespace, app.name, app.kind, app.partOf, app.status, ...app.images].join(' '),
+    [app.namespace, app.name, app.kind, app.partOf, app.status, ...app.images, ...imagesOf(app)].join(' '),
   );
   const none =
     all.items.length > 0
@@ -47,19 +50,22 @@ export function applicationsPage() {
         ]),
       ),
       all.items.length > 0 && uncheckedNote(findings(scope()), ['workloads', 'jobs']),
-      h('div.card', unavailable(all, 'applications') || (shown.length > 0 ? applicationTable(shown) : none)),
+      h('div.card', unavailable(all, 'applications') || (shown.length > 0 ? applicationTable(shown, imagesOf) : none)),
     ],
   };
 }
 
-/** @param {Application[]} apps */
-function applicationTable(apps) {
+/**
+ * @param {Application[]} apps
+ * @param {(app: Application) => string[]} imagesOf
+ */
+function applicationTable(apps, imagesOf) {
   /** @param {Application} app */
   const name = (app) => [
     h('a.strong', { href: applicationHref(app) }, app.name),
     h('span.aside', scope() ? app.kind : `${app.kind} in ${app.namespace}`),
     app.partOf && h('span.tag', { title: `Part of ${app.partOf}` }, app.partOf),
-    problemLine(app) || h('p.sub', app.images.join(', ')),
+    problemLine(app) || h('p.sub', imagesOf(app).join(', ')),
   ];
   /** @param {Application} app */
   const logs = (app) =>

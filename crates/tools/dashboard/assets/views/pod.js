@@ -9,6 +9,7 @@ import { href, queryString } from '../lib/router.js';
 import { eventsOf } from '../model/events.js';
 import { readAmounts } from '../model/objects.js';
 import { isUnwell, PODS } from '../model/pods.js';
+import { imageNames } from '../model/releases.js';
 import { WORKLOADS } from '../model/workloads.js';
 import { findingsCard } from '../ui/findings.js';
 import { historyButton, logsButton, nodeLink, objectLink, yamlButton } from '../ui/links.js';
@@ -80,6 +81,7 @@ export function podPage(namespace, name) {
 /** @param {Pod} pod */
 function containerTable(pod) {
   const usage = containerUsage(pod);
+  const nameImage = imageNames(pod.namespace);
   /** @type {(key: keyof Amounts, format: (value: number) => string) => (container: Container) => Child} */
   const amount = (key, format) => (container) => {
     const [used, requested] = [usage.get(container.name)?.[key], container.requests[key]];
@@ -93,7 +95,7 @@ function containerTable(pod) {
         h('span.strong', it.name),
         it.isInit && h('span.tag', 'init'),
         it.isEphemeral && h('span.tag', 'ephemeral'),
-        h('p.sub', it.image),
+        h('p.sub', { title: it.image }, nameImage(pod.namespace, it.image)),
       ],
     },
     {
