@@ -39,3 +39,4 @@ mod token_file;
 mod tracing;
 mod upgrade;
 mod watch;
+mod wrong_cluster;

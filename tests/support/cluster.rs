@@ -147,7 +147,9 @@ impl LocalCluster {
         let output = self.kontiki(args);
         assert!(!output.status.success(), "{args:?}: {}", text(&output));
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!(stderr.trim().lines().count(), 1, "{stderr}");
+        // A command names its cluster first if the kubeconfig does not mark that cluster as local.
+        let errors = stderr.trim().lines().filter(|line| !line.starts_with("Cluster: "));
+        assert_eq!(errors.count(), 1, "{stderr}");
         stderr
     }
 

@@ -6,6 +6,7 @@ use futures::future::LocalBoxFuture;
 use kontiki_doctor::status;
 use kontiki_install::{install, switch_runtime, uninstall};
 
+use self::effects::Impact;
 use crate::help::{self, manual};
 
 pub mod agent;
@@ -14,10 +15,12 @@ pub mod bench;
 pub mod certificates;
 pub mod completion;
 pub mod config;
+pub mod contexts;
 pub mod dashboard;
 pub mod debug;
 pub mod diff;
 pub mod down;
+mod effects;
 pub mod encryption;
 pub mod explain;
 pub mod gateway;
@@ -47,6 +50,8 @@ pub mod version;
 pub struct Cli {
     #[command(subcommand)]
     command: Command,
+    #[arg(skip)]
+    impact: Impact,
 }
 
 #[derive(Debug, Subcommand)]
@@ -100,6 +105,8 @@ enum Command {
     Apply(apply::Args),
     /// Show replicas, nodes and pods of a cluster
     Status(status::Args),
+    /// List the kubeconfig's contexts for Kontiki clusters, with the clusters' IDs
+    Contexts(contexts::Args),
     /// Check this machine and the cluster, and say how to fix each problem
     ///
     /// Changes nothing. Exits with 1 if it finds an error, and with 0 if it finds only warnings or
@@ -172,9 +179,12 @@ impl Cli {
         help::parse(Self::command(), std::env::args_os().collect())
             .and_then(|matches| match matches.subcommand() {
                 Some(("help", help)) => {
-                    Ok(Self { command: Command::Manual(manual::Args::from_arg_matches(help)?) })
+                    let command = Command::Manual(manual::Args::from_arg_matches(help)?);
+                    Ok(Self { command, impact: Impact::default() })
                 }
-                _ => Self::from_arg_matches(&matches),
+                _ => {
+                    Ok(Self { impact: Impact::of(&matches)?, ..Self::from_arg_matches(&matches)? })
+                }
             })
             .unwrap_or_else(|error| error.exit())
     }
@@ -183,6 +193,7 @@ impl Cli {
     pub fn run(self) -> Result<()> {
         // One crypto provider for every TLS connection of the process.
         let _ = rustls::crypto::ring::default_provider().install_default();
+        self.impact.name_cluster();
         match self.command {
             Command::Up(args) => block_on(up::run(args)),
             Command::Install(args) => {
@@ -207,12 +218,16 @@ impl Cli {
             Command::Plan(args) => block_on(plan::run(args)),
             Command::Apply(args) => block_on(apply::run(args)),
             Command::Status(args) => block_on(status::run(args)),
+            Command::Contexts(args) => block_on(contexts::run(args)),
             Command::Doctor(args) => block_on(kontiki_doctor::run(args)),
             Command::Dashboard(args) => block_on(dashboard::run(args)),
             Command::History(args) => block_on(history::run(args)),
             Command::Diff(args) => block_on(diff::run(args)),
             Command::Undo(args) => block_on(undo::run(args)),
             Command::Releases(args) => block_on(releases::run(args)),
+            Command::Compose(args) if self.impact.changes_cluster => {
+                block_on(kontiki_compose::command::run(args.obeying_pins()))
+            }
             Command::Compose(args) => block_on(kontiki_compose::command::run(args)),
             Command::Sample(args) => {
                 sample::run(&args);

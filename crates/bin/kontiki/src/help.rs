@@ -24,7 +24,7 @@ const LITERAL: Style = Style::new().bold();
 /// listed under `OTHER`.
 const GROUPS: [(&str, &[&str]); 5] = [
     ("A cluster on this machine", &["start", "stop", "delete", "list", "kubeconfig", "logs"]),
-    ("Look around", &["status", "dashboard", "doctor", "explain"]),
+    ("Look around", &["status", "contexts", "dashboard", "doctor", "explain"]),
     (
         "Applications",
         &[
@@ -91,6 +91,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("upgrade ./kontiki", "upgrade the cluster to this binary"),
     ("status", "the cluster of the current context"),
     ("status --context kontiki -o yaml", "the local cluster, as a document"),
+    ("contexts", "your clusters, with the IDs for x-clusters in a Compose file"),
     ("doctor", "check this machine and the current cluster"),
     ("doctor --strict -o json", "for scripts: fail on warnings too"),
     ("import --from-context minikube --dry-run", "what would be copied, and what will not work"),

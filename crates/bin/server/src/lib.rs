@@ -83,7 +83,7 @@ async fn run_replica(mut config: ServerConfig, build: BuildInfo) -> Result<()> {
         // If the replica has just joined, the join may have saved settings of the cluster.
         InheritedSettings::load(&config.data_dir)?.apply(&mut config)?;
     }
-    let authorities = Arc::new(Authorities::load(&config)?);
+    let authorities = Arc::new(Authorities::load(&config, &identity.cluster_id)?);
     runtime::purge_memory_in_background();
     let raft = DedicatedRuntime::raft()?;
     let starting = Consensus::start(consensus_config(&config, &identity, &authorities)?);
@@ -314,6 +314,7 @@ fn rest(
     let shared: SharedReplica = Arc::new(consensus.clone());
     let options = RestOptions {
         build,
+        cluster_id: kontiki_base::cluster_id::lineage(consensus.cluster_id()).to_owned(),
         advertise: config.advertise.clone(),
         checks: readiness::checks(consensus, contact.clone()),
         notifications: Some(notifications_handler(&shared, api)),

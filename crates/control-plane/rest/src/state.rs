@@ -31,6 +31,8 @@ pub struct RestOptions {
     pub advertise: String,
     /// Reported by `/version`.
     pub build: BuildInfo,
+    /// The part of the cluster's ID that survives restores. Reported by `/version?clusterId=true`.
+    pub cluster_id: String,
     /// The checks behind `/livez` and `/readyz`, in addition to `ping`.
     pub checks: Vec<Check>,
     /// Serves the paths below `/notifications`.
@@ -50,6 +52,7 @@ pub struct RestOptions {
 pub struct AppState {
     pub api: ApiServer,
     pub build: BuildInfo,
+    pub cluster_id: String,
     pub checks: Vec<Check>,
     pub notifications: Option<AuthorizingHandler>,
     pub images: Option<AuthorizingHandler<Body>>,
@@ -68,6 +71,7 @@ impl AppState {
         Self {
             api,
             build: options.build,
+            cluster_id: options.cluster_id,
             checks: options.checks,
             notifications: options.notifications,
             images: options.images,

@@ -20,7 +20,7 @@ use kontiki_io::output::{self, Progress};
 use serde_json::{Value, json};
 
 pub(crate) use self::migrations::wait_for_migrations;
-pub use self::remove::down;
+pub(crate) use self::remove::removed_by_down;
 pub(crate) use self::remove::{STOP_MARGIN, claim_names, delete, delete_all};
 use crate::cluster::Cluster;
 use crate::fields::set_annotation;

@@ -11,14 +11,17 @@ use kontiki_actions::release::{Lock, MAX_OUTAGE};
 use kontiki_client::api::ApiClient;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_client::objects::ObjectClient;
+use kontiki_client::safeguards::ConfirmArgs;
 use kontiki_client::secrets;
 use kontiki_io::format::FormatArgs;
 use kontiki_io::output;
 
+use crate::allowed_clusters::PinCheck;
 use crate::build::{self, BuildArgs};
 use crate::cluster::{Cluster, Existing};
 use crate::config::{self, ConfigArgs};
 use crate::cp::{self, CpArgs};
+use crate::down::{self, DownArgs};
 use crate::lifecycle::{self, RestartArgs, StartArgs, StopArgs};
 use crate::ls::{self, LsArgs};
 use crate::pull::{self, PullArgs};
@@ -27,7 +30,7 @@ use crate::rm::{self, RmArgs};
 use crate::run::{self, RunArgs};
 use crate::up::{self, UpArgs};
 use crate::watch::{self, WatchArgs};
-use crate::{Loaded, NoFile, Options, Warnings, apply, domains, exec, logs, ps};
+use crate::{Loaded, NoFile, Options, Warnings, domains, exec, logs, ps};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -40,6 +43,15 @@ pub struct Args {
     project: ProjectArgs,
     #[command(subcommand)]
     action: Action,
+}
+
+impl Args {
+    /// Makes the command fail on servers that the Compose file's `x-clusters` does not list.
+    #[must_use]
+    pub fn obeying_pins(mut self) -> Self {
+        self.project.pins = PinCheck::required();
+        self
+    }
 }
 
 // This flag is not global, because `-f` after `logs` means `--follow`.
@@ -80,6 +92,10 @@ pub(crate) struct ProjectArgs {
     namespace: Option<String>,
     #[command(flatten)]
     pub kubeconfig: KubeconfigArgs,
+    #[command(flatten)]
+    pub confirm: ConfirmArgs,
+    #[arg(skip)]
+    pub pins: PinCheck,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -147,20 +163,6 @@ impl Action {
             Self::Run(_) | Self::Ls(_) => None,
         }
     }
-}
-
-#[derive(Debug, clap::Args)]
-struct DownArgs {
-    #[command(flatten)]
-    files: Files,
-    /// Delete the project's named volumes too
-    #[arg(short, long)]
-    volumes: bool,
-    /// Also remove the services that other files have started under this project name
-    #[arg(long)]
-    remove_orphans: bool,
-    #[command(flatten)]
-    lock: LockArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -287,7 +289,7 @@ async fn run_action(args: Args) -> Result<i32> {
         }
         Action::Down(Named { args, .. }) => {
             options.files.extend(args.files.file.iter().cloned());
-            down(&project, &options, &args).await?;
+            down::run(&project, &options, &args).await?;
         }
         Action::Releases(Named { args, .. }) => {
             let (objects, namespace) = project.connect().await?;
@@ -305,7 +307,7 @@ async fn run_action(args: Args) -> Result<i32> {
         }
         Action::Rm(Named { args, .. }) => {
             let (cluster, file) = project.find_with_file(&options).await?;
-            rm::run(&cluster, file.as_ref(), args).await?
+            rm::run(&project, &cluster, file.as_ref(), args).await?
         }
         Action::Logs(Named { args, .. }) => print_logs(&project, &options, args).await?,
         Action::Stop(Named { args, .. }) => {
@@ -346,45 +348,6 @@ fn load(options: Options, services: &[String]) -> Result<Loaded> {
     Ok(loaded)
 }
 
-async fn down(project: &ProjectArgs, options: &Options, args: &DownArgs) -> Result<()> {
-    let with_volumes = args.volumes;
-    let needs_file = with_volumes || project.given_name().is_none();
-    let file = needs_file.then(|| crate::load(options, &Warnings::default()));
-    let file = match file.transpose() {
-        // With a project name, no file is needed. An unreadable file is an error, because it may
-        // mark volumes as external.
-        Err(error) if error.is::<NoFile>() => None,
-        file => file?,
-    };
-    let cluster = match (&file, project.given_name()) {
-        // Standard input can only be read once.
-        (Some(file), None) => project.open_loaded(file).await?,
-        _ => project.find(options).await?,
-    };
-    let lock = project.lock(&cluster, "compose down", args.lock).await?;
-    let deleting = async {
-        let mut cluster = project.reopen(&cluster, &lock).await?;
-        let n_objects = cluster.existing.own.len();
-        // Skip this with `-p`, because this directory's file may then belong to another project.
-        if !args.remove_orphans
-            && project.given_name().is_none()
-            && let Some(file) = &file
-        {
-            crate::origin::spare_foreign(&mut cluster, file, with_volumes).await;
-        }
-        // One-off containers go first, because they use the services and volumes.
-        let n_deleted = run::remove_all(&cluster).await?
-            + apply::down(&cluster, with_volumes, file.as_ref()).await?;
-        // The records have the project's passwords, and go with the rest of its data.
-        if with_volumes && cluster.existing.own.len() == n_objects {
-            lock.forget().await?;
-        }
-        println!("Deleted {n_deleted} objects of project {}", cluster.project);
-        Ok(())
-    };
-    releases::hold(&lock, Box::pin(deleting)).await
-}
-
 impl ProjectArgs {
     pub async fn api(&self) -> Result<ApiClient> {
         self.kubeconfig.api_client().await
@@ -392,6 +355,7 @@ impl ProjectArgs {
 
     /// Reads the project's objects as they are now.
     pub async fn open_loaded(&self, loaded: &Loaded) -> Result<Cluster> {
+        self.pins.check(&self.kubeconfig, loaded).await?;
         self.open(&loaded.name, &loaded.former_name).await
     }
 
@@ -409,17 +373,20 @@ impl ProjectArgs {
 
     /// The project name from the command line. An empty name counts as none: earlier versions
     /// recorded no name, so it would match all of their projects.
-    fn given_name(&self) -> Option<&str> {
+    pub fn given_name(&self) -> Option<&str> {
         self.project_name.as_deref().filter(|it| !it.is_empty())
     }
 
     /// Opens a running project. The Compose file is only read to find the project's name.
-    async fn find(&self, options: &Options) -> Result<Cluster> {
+    pub async fn find(&self, options: &Options) -> Result<Cluster> {
         Ok(self.find_with_file(options).await?.0)
     }
 
     /// Like [`Self::find`], and also returns the Compose file if the name came from it.
     async fn find_with_file(&self, options: &Options) -> Result<(Cluster, Option<Loaded>)> {
+        if self.given_name().is_some() {
+            self.pins.check_files(&self.kubeconfig, options).await?;
+        }
         match self.name(options)? {
             (_, Some(file)) => Ok((self.open_loaded(&file).await?, Some(file))),
             (name, None) => Ok((self.open(&name, &name).await?, None)),
@@ -442,7 +409,7 @@ impl ProjectArgs {
     }
 
     /// Takes the lock of a project for a command that makes no release.
-    async fn lock(&self, cluster: &Cluster, command: &str, args: LockArgs) -> Result<Lock> {
+    pub async fn lock(&self, cluster: &Cluster, command: &str, args: LockArgs) -> Result<Lock> {
         let is_local = domains::is_local_cluster(cluster).await?;
         let patience = if is_local { Duration::ZERO } else { MAX_OUTAGE };
         args.lock(&self.kubeconfig, cluster.release_project(), command, patience).await

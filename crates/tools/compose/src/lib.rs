@@ -10,6 +10,7 @@
 #[macro_use]
 extern crate kontiki_io;
 
+mod allowed_clusters;
 pub mod apply;
 pub mod build;
 pub mod cluster;
@@ -17,8 +18,10 @@ pub mod command;
 mod config;
 mod container;
 pub mod cp;
+mod data_loss;
 mod deploy;
 mod domains;
+mod down;
 pub mod exec;
 mod fields;
 mod images;

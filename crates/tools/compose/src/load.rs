@@ -182,6 +182,14 @@ pub fn load(options: &Options, warnings: &Warnings) -> Result<Loaded> {
     })
 }
 
+/// Finds a project's Compose files without reading them.
+pub(crate) fn paths(options: &Options) -> Result<Vec<PathBuf>> {
+    let mut variables = options.environment.clone().unwrap_or_else(process_environment);
+    let warnings = Warnings::default();
+    let reader = Reader::new(&warnings, None);
+    Ok(discover::files(options, &mut variables, &reader)?.0)
+}
+
 /// Reads files of variables that a command names. Later files override earlier ones.
 pub(crate) fn read_env_files(
     paths: &[PathBuf],

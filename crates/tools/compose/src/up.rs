@@ -3,7 +3,7 @@
 
 mod foreground;
 pub(crate) mod preview;
-mod release;
+pub(crate) mod release;
 
 use std::time::Duration;
 
@@ -80,6 +80,9 @@ async fn start(target: &ProjectArgs, loaded: &Loaded, args: &UpArgs) -> Result<(
     preview::name_cluster(&target.kubeconfig, &cluster).await?;
     if args.preview.dry_run {
         return deploy(target, loaded, args, None).await.map(drop);
+    }
+    if args.storage.renew_anon_volumes {
+        crate::data_loss::confirm_renewal(target, &cluster, &args.services)?;
     }
     let on_failure = if args.rollback_on_failure {
         OnFailure::RollBack

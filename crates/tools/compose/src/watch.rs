@@ -14,6 +14,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use kontiki_actions::release::OnFailure;
 use kontiki_client::api::ApiClient;
 use kontiki_client::typed::running;
 use kontiki_io::output;
@@ -25,9 +26,12 @@ use self::sync::Files;
 use crate::apply::{self, UpOptions};
 use crate::cluster::{Cluster, Replica};
 use crate::command::{ProjectArgs, print_notes};
+use crate::domains;
 use crate::images::{self, ImageArgs};
 use crate::lifecycle::{self, RestartArgs};
 use crate::load::Loaded;
+use crate::project::Project;
+use crate::releases::LockArgs;
 use crate::signals::{INTERRUPTED, Signals};
 use crate::{Warnings, exec, up};
 
@@ -166,31 +170,57 @@ impl<'a> Watcher<'a> {
     /// Starts services, with new images for those that are watched.
     async fn start_services(&self, services: &[String]) -> Result<()> {
         let warnings = Warnings::default();
-        let (cluster, mut project) = up::plan(self.target, self.loaded, &warnings).await?;
-        print_notes(warnings);
-        project.select(services, true);
-        for build in project.services.iter_mut().flat_map(|it| &mut it.builds) {
-            build.is_always |= self.rules.iter().any(|rule| build.is_of(&rule.service));
-            build.is_quiet = self.is_quiet;
-        }
-        let api = self.target.api().await?;
-        images::provide(&mut project, &cluster, &api, ImageArgs::default()).await?;
-        crate::storage::prepare(&cluster, &api, &mut project, &Default::default()).await?;
-        apply::up(&cluster, &mut project, &up_options()).await
+        self.apply(async {
+            let (cluster, mut project) = up::plan(self.target, self.loaded, &warnings).await?;
+            print_notes(warnings);
+            project.select(services, true);
+            for build in project.services.iter_mut().flat_map(|it| &mut it.builds) {
+                build.is_always |= self.rules.iter().any(|rule| build.is_of(&rule.service));
+                build.is_quiet = self.is_quiet;
+            }
+            let api = self.target.api().await?;
+            images::provide(&mut project, &cluster, &api, ImageArgs::default()).await?;
+            crate::storage::prepare(&cluster, &api, &mut project, &Default::default()).await?;
+            Ok((cluster, project))
+        })
+        .await
     }
 
     async fn rebuild(&self, api: &ApiClient, service: &str) -> Result<()> {
         println!("Rebuilding {service}");
-        let (cluster, mut project) =
-            up::plan(self.target, self.loaded, &Warnings::default()).await?;
-        project.select(&[service.to_owned()], false);
-        for build in project.services.iter_mut().flat_map(|it| &mut it.builds) {
-            build.is_quiet = self.is_quiet;
+        self.apply(async {
+            let (cluster, mut project) =
+                up::plan(self.target, self.loaded, &Warnings::default()).await?;
+            project.select(&[service.to_owned()], false);
+            for build in project.services.iter_mut().flat_map(|it| &mut it.builds) {
+                build.is_quiet = self.is_quiet;
+            }
+            images::provide(&mut project, &cluster, api, ImageArgs::REBUILD).await?;
+            project.recreate(&[]);
+            crate::storage::prepare(&cluster, api, &mut project, &Default::default()).await?;
+            Ok((cluster, project))
+        })
+        .await
+    }
+
+    /// Applies the project that `prepare` returns. On servers, that is a release like any other.
+    async fn apply(&self, prepare: impl Future<Output = Result<(Cluster, Project)>>) -> Result<()> {
+        let prepare = Box::pin(prepare);
+        let cluster = self.target.open_loaded(self.loaded).await?;
+        if domains::is_local_cluster(&cluster).await? {
+            let (cluster, mut project) = prepare.await?;
+            return apply::up(&cluster, &mut project, &up_options()).await;
         }
-        images::provide(&mut project, &cluster, api, ImageArgs::REBUILD).await?;
-        project.recreate(&[]);
-        crate::storage::prepare(&cluster, api, &mut project, &Default::default()).await?;
-        apply::up(&cluster, &mut project, &up_options()).await
+        let lock = self.target.lock(&cluster, "compose watch", LockArgs::default()).await?;
+        let releasing = async {
+            let (mut cluster, mut project) = prepare.await?;
+            let options = up_options();
+            apply::wait_for_migrations(&cluster, options.timeout).await?;
+            let source = (&mut project, self.loaded.folder.as_path());
+            up::release::up(self.target, (&lock, OnFailure::Keep), &mut cluster, source, options)
+                .await
+        };
+        lock.hold(Box::pin(releasing)).await
     }
 
     async fn restart(&self, service: &str, has_synced: bool) -> Result<()> {

@@ -9,13 +9,13 @@ mod files;
 pub(crate) mod node;
 mod replica;
 
-use std::io::{BufRead, Write as _};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use futures::future::LocalBoxFuture;
 use kontiki_client::config::ClientConfig;
 use kontiki_client::kubeconfig::KubeconfigArgs;
+pub use kontiki_client::safeguards::confirm;
 use kontiki_config::{AgentConfig, GatewayConfig, ServerConfig};
 use kontiki_io::output::Progress;
 
@@ -24,9 +24,6 @@ use self::node::Node;
 use self::replica::Departure;
 use crate::machine::{CONFIG_DIR, Machine, Role, RoleConfig, RootArgs};
 use crate::{MAX_TIMEOUT_S, access, kubeconfig};
-
-/// The maximum length of the answer to the confirmation prompt.
-const MAX_ANSWER_BYTES: u64 = 1024;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -264,34 +261,4 @@ async fn given_admin(flags: &KubeconfigArgs, agent: &AgentConfig) -> Result<Opti
         bail!("the kubeconfig and this node belong to different clusters");
     }
     Ok(Some(admin))
-}
-
-/// Reads the answer to a question that has been printed. Fails unless it is yes.
-pub fn confirm(input: impl BufRead) -> Result<()> {
-    let _ = std::io::stdout().flush();
-    let mut answer = Vec::new();
-    let mut input = input.take(MAX_ANSWER_BYTES);
-    if input.read_until(b'\n', &mut answer)? == 0 {
-        println!();
-        bail!("nothing was changed, because nobody answered the question. In scripts, pass --yes.");
-    }
-    match answer.trim_ascii().to_ascii_lowercase().as_slice() {
-        b"y" | b"yes" => Ok(()),
-        _ => bail!("nothing was changed"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_yes_confirms() {
-        for answer in ["y\n", "Yes\r\n", " y"] {
-            assert!(confirm(answer.as_bytes()).is_ok(), "{answer:?}");
-        }
-        for answer in ["", "\n", "n\ny\n", "yes please\n"] {
-            assert!(confirm(answer.as_bytes()).is_err(), "{answer:?}");
-        }
-    }
 }

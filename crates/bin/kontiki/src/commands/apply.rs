@@ -16,6 +16,7 @@ use kontiki_client::json::text;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_client::manifests::ManifestArgs;
 use kontiki_client::objects::ObjectClient;
+use kontiki_client::safeguards::{self, Pin};
 use kontiki_compose::releases::{self, LockArgs};
 use kontiki_io::output;
 use serde_json::Value;
@@ -39,6 +40,9 @@ pub struct Args {
     project: Option<String>,
     #[command(flatten)]
     lock: LockArgs,
+    /// Only apply if the cluster has this ID, which `kontiki contexts` shows; repeatable
+    #[arg(long, value_name = "ID")]
+    cluster_id: Vec<String>,
     /// Namespace for objects that do not specify one [default: the context's]
     #[arg(short, long)]
     namespace: Option<String>,
@@ -48,6 +52,10 @@ pub struct Args {
 
 pub async fn run(args: Args) -> Result<()> {
     let manifests = read(&args.manifests, args.namespace.as_deref())?;
+    if !args.cluster_id.is_empty() {
+        let pins = Vec::from_iter(args.cluster_id.iter().map(|id| Pin::new(None, id)));
+        safeguards::check_pins(&args.kubeconfig, &pins, "--cluster-id").await?;
+    }
     let objects = ObjectClient::connect(&args.kubeconfig).await?;
     let namespace = args.namespace.clone().unwrap_or_else(|| objects.namespace.clone());
     let input = (&manifests[..], namespace.as_str());

@@ -6,6 +6,7 @@ use anyhow::Result;
 use kontiki_actions::release::Project;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_client::objects::ObjectClient;
+use kontiki_client::safeguards::{self, ConfirmArgs};
 use kontiki_compose::releases::{self, LockArgs, ReleasesArgs};
 
 #[derive(Debug, clap::Args)]
@@ -22,6 +23,8 @@ pub struct Args {
     #[arg(short, long)]
     namespace: Option<String>,
     #[command(flatten)]
+    confirm: ConfirmArgs,
+    #[command(flatten)]
     kubeconfig: KubeconfigArgs,
 }
 
@@ -35,13 +38,16 @@ pub async fn run(args: Args) -> Result<()> {
 }
 
 async fn forget(args: &Args, objects: &ObjectClient, project: Project) -> Result<()> {
+    safeguards::name_cluster(&args.kubeconfig);
     let n_releases = project.releases(objects).await?.len();
+    let records = format!("the records of {n_releases} releases of project {}", project.name);
+    args.confirm.confirm_deletion(&args.kubeconfig, std::slice::from_ref(&records))?;
     let command = "releases --forget";
     let lock = LockArgs::default().lock(&args.kubeconfig, project, command, Duration::ZERO).await?;
     if let Some(reason) = lock.unavailable() {
         anyhow::bail!("failed to take the lock of the project: {reason}");
     }
     lock.hold(lock.forget()).await?;
-    println!("Deleted the records of {n_releases} releases of project {}", lock.project().name);
+    println!("Deleted {records}");
     Ok(())
 }

@@ -13,6 +13,7 @@ use kontiki_actions::undo::{
 };
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_client::objects::ObjectClient;
+use kontiki_client::safeguards::ConfirmArgs;
 use kontiki_compose::releases::{self, LockArgs, UndoArgs};
 use kontiki_io::output;
 
@@ -52,6 +53,8 @@ pub struct Args {
     /// Validate the change on the server without persisting it
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
     #[command(flatten)]
     kubeconfig: KubeconfigArgs,
 }
@@ -145,6 +148,8 @@ async fn undo_apply(args: &Args, id: &ApplyId) -> Result<()> {
     if args.dry_run {
         return Ok(());
     }
+    let data = Vec::from_iter(plan.iter().filter_map(deleted_data));
+    args.confirm.confirm_deletion(&args.kubeconfig, &data)?;
     println!();
     let mut n_failed = 0;
     let report = |step: RollbackStep| {
@@ -168,6 +173,17 @@ async fn undo_apply(args: &Args, id: &ApplyId) -> Result<()> {
         );
     }
     Ok(())
+}
+
+/// Describes the object that a step deletes, if that object holds data.
+fn deleted_data(step: &RollbackStep) -> Option<String> {
+    let RollbackOutcome::Deleted(Some(reason)) = &step.outcome else {
+        return None;
+    };
+    Some(match step.namespace.as_str() {
+        "" => format!("{}: {reason}", step.object),
+        namespace => format!("{} in {namespace}: {reason}", step.object),
+    })
 }
 
 fn plan_row(step: &RollbackStep) -> Vec<String> {

@@ -21,7 +21,12 @@ pub struct BuildInfo {
     pub date: &'static str,
 }
 
-pub fn serve(build: BuildInfo, headers: &HeaderMap, query: &Query) -> Result<Response, Status> {
+pub fn serve(
+    build: BuildInfo,
+    cluster_id: &str,
+    headers: &HeaderMap,
+    query: &Query,
+) -> Result<Response, Status> {
     let encoding = Encoding::new(headers, accept::negotiate_plain(headers)?, query.pretty());
     let architecture = match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -32,7 +37,7 @@ pub fn serve(build: BuildInfo, headers: &HeaderMap, query: &Query) -> Result<Res
         "" => "1970-01-01T00:00:00Z",
         date => date,
     };
-    let version = json!({
+    let mut version = json!({
         "major": "1",
         "minor": MINOR,
         "emulationMajor": "1",
@@ -45,5 +50,9 @@ pub fn serve(build: BuildInfo, headers: &HeaderMap, query: &Query) -> Result<Res
         "compiler": "rustc",
         "platform": format!("{}/{architecture}", std::env::consts::OS),
     });
+    // The ID is only sent on request, because some generated clients reject unknown fields.
+    if query.flag("clusterId") {
+        version["clusterId"] = cluster_id.into();
+    }
     Ok(respond::value(StatusCode::OK, &version, encoding))
 }

@@ -196,7 +196,7 @@ async fn document(
     match route {
         Route::Health(path) => Ok(health::serve(&state.checks, path, query).await),
         Route::Paths => discovery::paths(&state.api, &kinds, headers),
-        Route::Version => version::serve(state.build, headers, query),
+        Route::Version => version::serve(state.build, &state.cluster_id, headers, query),
         Route::Metrics => Ok(metrics::serve(state)),
         Route::HealthMetrics => Ok(metrics::serve_slis(&state.checks).await),
         Route::CoreVersions => state.discovery.core_versions(headers),

@@ -23,10 +23,13 @@ use crate::workload::{Record, Workload};
 /// the pods of a node that is down never disappear.
 pub const STOP_MARGIN: Duration = Duration::from_secs(30);
 
-/// Deletes a project's objects, and waits until its containers have stopped. Returns how many
-/// objects there were. Volumes that `file` marks as external stay, even if the project has created
-/// them.
-pub async fn down(cluster: &Cluster, with_volumes: bool, file: Option<&Loaded>) -> Result<usize> {
+/// The objects that `down` deletes. Volumes that `file` marks as external stay, even if the project
+/// has created them.
+pub fn removed_by_down<'a>(
+    cluster: &'a Cluster,
+    with_volumes: bool,
+    file: Option<&Loaded>,
+) -> Vec<&'a Value> {
     let volumes = file.map_or(&Value::Null, |file| &file.volumes);
     let external = external_claims(volumes, &cluster.existing.label);
     let is_kept = |it: &Value| {
@@ -34,9 +37,7 @@ pub async fn down(cluster: &Cluster, with_volumes: bool, file: Option<&Loaded>) 
             && !is_anonymous(it)
             && (!with_volumes || external.contains(name_of(it)))
     };
-    let objects: Vec<&Value> = cluster.existing.own.iter().filter(|it| !is_kept(it)).collect();
-    delete_all(cluster, &objects).await?;
-    Ok(objects.len())
+    cluster.existing.own.iter().filter(|it| !is_kept(it)).collect()
 }
 
 /// The claim names of a file's external `volumes`, including the names that they had before they

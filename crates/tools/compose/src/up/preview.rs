@@ -37,6 +37,9 @@ pub(crate) async fn name_cluster(kubeconfig: &KubeconfigArgs, cluster: &Cluster)
             redact::credentials(&server),
             cluster.namespace
         );
+    } else {
+        // A user who may not list nodes can reach servers at a loopback address, through a tunnel.
+        kontiki_client::safeguards::name_cluster(kubeconfig);
     }
     Ok(())
 }

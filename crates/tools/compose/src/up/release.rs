@@ -15,7 +15,7 @@ use crate::published;
 use crate::releases::commit_of;
 
 /// Like [`apply::up`], under the project's lock. `directory` has the project's files.
-pub(super) async fn up(
+pub(crate) async fn up(
     target: &ProjectArgs,
     (lock, on_failure): (&Lock, OnFailure),
     cluster: &mut Cluster,
