@@ -3,14 +3,14 @@
 import assert from 'node:assert/strict';
 
 import { link, region, rows, see, visit } from './support/browser.mjs';
-import { apply, createNamespace, deployment, podSpec } from './support/cluster.mjs';
+import { apply, configMap, createNamespace, deployment, podSpec, release } from './support/cluster.mjs';
 
 const NAMESPACE = 'releases';
 const CART = { id: 'a1b2c3d'.padEnd(40, '0'), subject: 'Fix the <b>cart</b>', isDirty: false };
 const DRAFT = { id: 'e4f5a6b'.padEnd(40, '0'), subject: 'Try a new index', isDirty: true };
 const BUILD = `registry.test/shop-web@sha256:${'1'.repeat(64)}`;
 
-function release(project, number, fields) {
+function record(project, number, fields) {
   const startedAt = new Date(Date.now() - 7_300_000).toISOString();
   const finishedAt = new Date(Date.parse(startedAt) + 42_000).toISOString();
   const images = [
@@ -24,11 +24,9 @@ function release(project, number, fields) {
 /** Answers the requests for releases in place of the cluster. Returns the releases, which the test may change. */
 async function serveReleases(page) {
   const items = [
-    release('shop', 4, { commit: DRAFT, author: 'ben', outcome: 'RolledBack', message: 'web is not ready' }),
-    release('shop', 3, { commit: CART, command: 'compose undo', restores: 1 }),
-    release('shop', 1, { commit: CART }),
-    release('tools', 2, { command: 'apply' }),
-    release('tools', 1, { command: 'apply' }),
+    record('shop', 4, { commit: DRAFT, author: 'ben', outcome: 'RolledBack', message: 'web is not ready' }),
+    record('shop', 3, { commit: CART, command: 'compose undo', restores: 1 }),
+    record('shop', 1, { commit: CART }),
   ];
   const isReleases = ({ pathname }) => ['/releases', `/releases/${NAMESPACE}`].includes(pathname);
   await page.route(isReleases, (route) => route.fulfill({ json: { items } }));
@@ -49,11 +47,18 @@ export async function projectsShowTheirReleases({ open }) {
   assert.doesNotMatch(await current.textContent(), /sha256|--to/);
   await see(region(page, 'Release 1'), `kontiki compose -p shop -n ${NAMESPACE} undo --to 1`);
 
-  releases.unshift(release('shop', 5, { outcome: 'Running', finishedAt: undefined }));
+  releases.unshift(record('shop', 5, { outcome: 'Running', finishedAt: undefined }));
   await see(region(page, 'Release 5'), 'Running');
   await see(current, 'current');
+}
 
-  await visit(page, `projects/${NAMESPACE}/tools`);
+export async function releasesOfApplyAreShown({ open }) {
+  await createNamespace(NAMESPACE);
+  for (const version of ['1', '2']) await release(NAMESPACE, 'tools', configMap(NAMESPACE, 'tools', { version }));
+  const page = await open();
+  await link(page, 'Projects').click();
+  await link(page, 'tools').click();
+  await see(region(page, 'Release 2'), 'current', 'Succeeded');
   await see(region(page, 'Release 1'), `kontiki undo --project tools -n ${NAMESPACE} --to 1`);
 }
 

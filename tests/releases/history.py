@@ -62,9 +62,12 @@ class History:
 
     def run(self):
         eventually(lambda: self.cluster.apply(self.namespace))
-        first = Step("ann", "up", "none", 0, 0, "first")
-        self.perform(first)
-        assert first.code == 0, first.output
+        # An `undo` needs an earlier release to go back to.
+        has_undo = any(it.action == "undo" for it in self.steps)
+        for version in ["first", "second"] if has_undo else ["first"]:
+            step = Step("ann", "plain up", "none", 0, 0, version)
+            self.perform(step)
+            assert step.code == 0, step.output
         visitor = Visitor(self.host) if self.is_real else None
         try:
             with ThreadPoolExecutor(len(USERS)) as pool:
@@ -86,7 +89,7 @@ class History:
         self.cluster.sh(f"kubectl delete namespace {self.namespace} --wait=false", check=False)
 
     def compose_file(self, step):
-        app = {"image": self.image, "pull_policy": "never", "init": True, "stop_grace_period": "1s", "environment": {"VERSION": step.version}}
+        app = {"image": self.image, "init": True, "stop_grace_period": "1s", "environment": {"VERSION": step.version}}
         after_migration = {"restart": "always", "depends_on": {"migrate": {"condition": "service_completed_successfully"}}}
         web = {"command": "sh /app.sh web" + " --once" * (step.action == "bad up"), "expose": [8000], "x-domain": self.host, "deploy": {"replicas": 2}}
         services = {

@@ -47,6 +47,12 @@ export async function createNamespace(name) {
   );
 }
 
+/** Applies objects as a release of `project`. */
+export function release(namespace, project, ...items) {
+  const list = JSON.stringify({ apiVersion: 'v1', kind: 'List', items });
+  return run(KONTIKI, ['apply', '-n', namespace, '--project', project, '-f', '-'], list);
+}
+
 export async function status() {
   return JSON.parse(await run(KONTIKI, ['status', '--json']));
 }
