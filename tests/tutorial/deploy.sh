@@ -18,16 +18,8 @@ move_backups_to_bucket() {
     "$KONTIKI_MOTO_SERVER" --host "$NET.1" --port "${S3##*:}" >"$work/s3.log" 2>&1 &
     eventually_prints "" curl --fail --silent --noproxy '*' --request PUT "$S3/backups"
     printf '%s\n' '[default]' 'aws_access_key_id = test' 'aws_secret_access_key = test' >"$work/s3-credentials"
-    as_user server-1 "kontiki config set backup.to=s3://backups/prod backup.s3.endpoint=$S3 \
+    as_user client "kontiki config set backup.to=s3://backups/prod backup.s3.endpoint=$S3 \
         --from-file backup.s3.credentials=$work/s3-credentials"
-}
-
-# The reader has the kubeconfig of a pipeline, which may only edit the namespace `shop`.
-prepare_client() {
-    as_user client "sudo sh install.sh $work/release; mkdir .kube"
-    follow_page docs/guides/ci.md server-1 --from "Give a pipeline a token" --until "Deploy from a pipeline"
-    as_user server-1 'cat deployer.yaml' | as_user client 'cat >.kube/config'
-    refuses Forbidden as_user client 'kubectl get nodes'
 }
 
 follow_tutorial() {
@@ -35,28 +27,31 @@ follow_tutorial() {
     cp tests/tutorial/visitor.py "$work/"
     as_user client "python3 $work/visitor.py $URL stop" >"$work/visitor.log" 2>&1 &
     visitor=$!
-    follow_page docs/start/deploy.md "client server-1 server-4" | tee "$work/deploy.log"
+    follow_page docs/start/deploy.md client | tee "$work/deploy.log"
     as_user client 'touch stop'
     wait "$visitor" || die "requests have failed: $(<"$work/visitor.log")"
     prints "versions 1 2 1." cat "$work/visitor.log"
     cat "$work/visitor.log"
     # Only the first release uploads megabytes.
     [ "$(grep -c 'uploaded .* MB' "$work/deploy.log")" = 1 ] || die "the base image was not uploaded exactly once"
-    prints server-4 as_user server-1 'kubectl -n shop get pods -l app.kubernetes.io/name=web -o wide'
+    prints server-4 as_user client 'kubectl get pods -l app.kubernetes.io/name=web -o wide'
 }
 
 # The pipeline builds version 1 again, which the cluster still has.
 run_pipeline() {
+    follow_page docs/guides/ci.md client --from "Give a pipeline a token" --until "Deploy from a pipeline" --replace ' -n shop' ' -n default'
+    refuses Forbidden as_user client 'kubectl --kubeconfig deployer.yaml get nodes'
     as_user client "sed -i 's/^VERSION = .*/VERSION = \"1\"/; s/^PORT = .*/PORT = 8000/' shop/app.py"
     # shellcheck disable=SC2016
     prints "the cluster has this image" follow_page docs/guides/ci.md client --from "Deploy from a pipeline" \
-        --replace 'export KUBECONFIG' 'cd shop; DEPLOYER_KUBECONFIG=$(<~/.kube/config); export KUBECONFIG'
+        --replace 'export KUBECONFIG' 'cd shop; DEPLOYER_KUBECONFIG=$(<~/deployer.yaml); export KUBECONFIG'
 }
 
-# Prints the figures of docs/reference/performance.md: what a one-line edit costs after its build.
+# Prints the figures of docs/reference/performance.md: what a one-line edit costs after its build. It deploys with the
+# pipeline's token, which must be enough to upload an image.
 measure_edit() {
     say "an edit of one line, with: up $*"
-    as_user client "cd shop; echo '# $*' >>app.py; kontiki compose build --quiet 2>/dev/null
+    as_user client "export KUBECONFIG=~/deployer.yaml; cd shop; echo '# $*' >>app.py; kontiki compose build --quiet 2>/dev/null
         TIMEFORMAT='%1R s after the build'; time kontiki compose up $*"
 }
 
@@ -66,7 +61,7 @@ visit() {
 }
 
 last_snapshot() {
-    as_user server-1 'kontiki status --json' | jq -r .backup.last.location
+    as_user client 'kontiki status --json' | jq -r .backup.last.location
 }
 
 has_snapshot_after() {
@@ -74,13 +69,13 @@ has_snapshot_after() {
 }
 
 back_up() {
-    as_user server-1 'kontiki config set backup.volumes=true; kubectl uncordon -l kubernetes.io/os'
-    eventually_prints "" as_user server-1 'kontiki volume backup shop/shop-data'
+    as_user client 'kubectl uncordon -l kubernetes.io/os'
+    eventually_prints "" as_user client 'kontiki volume backup default/shop-data'
     local snapshot
     snapshot=$(last_snapshot)
-    as_user server-1 'kontiki config set backup.interval=1m'
+    as_user client 'kontiki config set backup.interval=1m'
     eventually_prints "" has_snapshot_after "$snapshot"
-    as_user server-1 'cat backup.key' >"$work/backup.key"
+    as_user client 'cat backup.key' >"$work/backup.key"
 }
 
 rebuild() {
@@ -115,10 +110,10 @@ start_machine server-4 14
 trap '[ $? = 0 ] || print_logs "${SERVERS[@]}"' EXIT
 start_engine_and_mirror
 as_root client sh -e "$work/use-engine.sh"
-follow_page docs/start/servers.md "server-1 server-2 server-3 client"
-as_user server-1 "kubectl delete ingress/shop deployment/sample; kontiki config set 'registry-mirrors=docker.io http://$NET.1:5000'"
+prepare_laptop "${SERVERS[@]}"
+follow_page docs/start/servers.md client
+as_user client "kontiki config set 'registry-mirrors=docker.io http://$NET.1:5000'"
 move_backups_to_bucket
-prepare_client
 follow_tutorial
 run_pipeline
 measure_edit --wait

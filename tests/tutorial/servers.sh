@@ -11,7 +11,8 @@ set -euo pipefail
 cd "$ROOT"
 
 start_machines "$1"
-if ! follow_page docs/start/servers.md "server-1 server-2 server-3 client"; then
+prepare_laptop server-{1,2,3}
+if ! follow_page docs/start/servers.md client; then
     print_logs server-{1,2,3}
     die "a step of docs/start/servers.md failed. It is printed above the logs."
 fi

@@ -15,7 +15,9 @@ use kontiki_config::{AgentConfig, KUBECONFIG, PKI, ServerConfig};
 use kontiki_failover::replica_picker;
 use kontiki_join::renewal::CertificateFiles;
 use kontiki_pki::{CertKeyPair, Token};
-use kontiki_proto::cluster::{GetStatusRequest, GetStatusResponse};
+use kontiki_proto::cluster::{
+    CreateTokenRequest, DeleteTokenRequest, GetStatusRequest, GetStatusResponse,
+};
 use serde_json::Value;
 
 use crate::machine::RoleConfig;
@@ -23,6 +25,8 @@ use crate::machine::RoleConfig;
 /// How long one request may take. A replica that waits for its peers accepts connections but does
 /// not respond.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// The lifetime of a join token that is created for one installation.
+const TOKEN_TTL_S: u32 = 3600;
 
 /// Limits the time of a request.
 pub async fn with_timeout<T>(request: impl Future<Output = Result<T>>) -> Result<T> {
@@ -40,6 +44,24 @@ pub async fn status(admin: &ClientConfig) -> Result<GetStatusResponse> {
         grpc::call(cluster.get_status(GetStatusRequest {})).await
     };
     with_timeout(request).await
+}
+
+/// Creates a join token. `role` is the value of `kontiki token create --role`.
+pub async fn create_token(admin: &ClientConfig, role: &str) -> Result<Token> {
+    let request = async {
+        let request = CreateTokenRequest { role: role.to_owned(), ttl_s: TOKEN_TTL_S };
+        let mut cluster = grpc::cluster(admin).await?;
+        Token::parse(&grpc::call(cluster.create_token(request)).await?.token)
+    };
+    with_timeout(request).await
+}
+
+pub async fn delete_token(admin: &ClientConfig, id: String) -> Result<()> {
+    let request = async {
+        let mut cluster = grpc::cluster(admin).await?;
+        grpc::call(cluster.delete_token(DeleteTokenRequest { id })).await
+    };
+    with_timeout(request).await.map(drop)
 }
 
 /// Sends a request with a JSON body, which for `PATCH` is a merge patch.

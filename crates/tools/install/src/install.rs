@@ -1,36 +1,37 @@
 //! `kontiki install`: makes this machine a replica, a node or a gateway, as services of systemd.
+//! `kontiki install cluster` does the same to other machines, over SSH.
 //!
 //! Everything is checked before anything is written. Each later step does nothing if it has been
 //! done before, so the command can be repeated after a failure, and to change settings.
 
 mod checks;
+mod cluster;
 pub(crate) mod draft;
 mod flags;
+mod protocol;
 pub(crate) mod ready;
+mod remote;
 mod sample;
 pub(crate) mod service;
 
+use std::fs::File;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use clap::Subcommand;
 use futures::future::LocalBoxFuture;
 use kontiki_client::config::ClientConfig;
-use kontiki_client::grpc;
 use kontiki_config::{AgentConfig, GatewayConfig, JoinConfig, ServerConfig};
 use kontiki_daemon::gateway;
 use kontiki_io::output::Progress;
-use kontiki_pki::Token;
-use kontiki_proto::cluster::{CreateTokenRequest, DeleteTokenRequest};
 
+pub use self::cluster::CheckSettings;
+use self::cluster::ClusterFlags;
 use self::draft::Draft;
 use self::flags::{AgentFlags, ServerFlags};
 use self::service::Service;
 use crate::machine::{Machine, Role, RoleConfig as _, RootArgs, remove_file};
 use crate::{MAX_TIMEOUT_S, access, kubeconfig, runtime, units};
-
-/// The lifetime of the token with which the node on a replica's machine joins.
-const OWN_TOKEN_TTL_S: u32 = 3600;
 
 /// Completes a replica's config with the settings in its data directory, as a start would, and
 /// returns warnings. The caller provides it, because only the server can check a backup schedule.
@@ -46,10 +47,28 @@ pub struct Args {
     timeout: u64,
     #[command(flatten)]
     root: RootArgs,
+    /// The step of `kontiki install cluster` for which this command runs
+    #[arg(long, global = true, hide = true)]
+    remote_step: Option<RemoteStep>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum RemoteStep {
+    /// Stop after the checks. The machine gets its token and nftables later
+    Check,
+    /// Install, but leave the kubeconfig and the next steps to the user's computer
+    Install,
 }
 
 #[derive(Debug, Subcommand)]
 enum RoleFlags {
+    /// Install a whole cluster on other machines, over SSH
+    ///
+    /// Checks all machines, installs and joins them, sets up certificates, backups and
+    /// notifications, and makes the cluster the current context of your kubeconfig. Run the command
+    /// again after a failure, to change settings, or with more machines. To extend a cluster, name
+    /// one of its replicas first.
+    Cluster(ClusterFlags),
     /// Install a replica and a node. Without --join, this creates a cluster
     ///
     /// The settings are saved in /etc/kontiki. Run the command again to change them.
@@ -66,34 +85,58 @@ enum RoleFlags {
     /// The settings are saved in /etc/kontiki. Run the command again to change them.
     /// `--token-file -` reads the token from standard input.
     Gateway(gateway::Args),
+    /// Serve the requests of `kontiki install cluster` on standard input
+    #[command(hide = true)]
+    Remote,
 }
 
-pub fn run(args: Args, inherit: InheritSettings) -> LocalBoxFuture<'static, Result<()>> {
-    Box::pin(install(args, inherit))
+pub fn run(
+    args: Args,
+    inherit: InheritSettings,
+    check: CheckSettings,
+) -> LocalBoxFuture<'static, Result<()>> {
+    Box::pin(install(args, inherit, check))
 }
 
-async fn install(args: Args, inherit: InheritSettings) -> Result<()> {
-    let machine = args.root.machine()?;
-    let _lock = machine.lock()?;
-    let mut installer = Installer {
-        machine: &machine,
-        timeout: Duration::from_secs(args.timeout),
-        progress: Progress::default(),
-    };
+async fn install(args: Args, inherit: InheritSettings, check: CheckSettings) -> Result<()> {
+    let timeout = Duration::from_secs(args.timeout);
+    let machine = || args.root.machine();
+    let step = args.remote_step;
     match args.role {
-        RoleFlags::Server(flags) => installer.server(flags, inherit).await,
-        RoleFlags::Agent(flags) => installer.agent(flags).await,
-        RoleFlags::Gateway(flags) => installer.gateway(flags).await,
+        RoleFlags::Cluster(flags) => cluster::run(flags, timeout, check).await,
+        RoleFlags::Server(flags) => {
+            Installer::new(&machine()?, timeout, step)?.server(flags, inherit).await
+        }
+        RoleFlags::Agent(flags) => Installer::new(&machine()?, timeout, step)?.agent(flags).await,
+        RoleFlags::Gateway(flags) => {
+            Installer::new(&machine()?, timeout, step)?.gateway(flags).await
+        }
+        RoleFlags::Remote => remote::serve(&machine()?).await,
     }
 }
 
 struct Installer<'a> {
     machine: &'a Machine,
     timeout: Duration,
+    remote_step: Option<RemoteStep>,
     progress: Progress,
+    _lock: File,
 }
 
-impl Installer<'_> {
+impl<'a> Installer<'a> {
+    fn new(
+        machine: &'a Machine,
+        timeout: Duration,
+        remote_step: Option<RemoteStep>,
+    ) -> Result<Self> {
+        let lock = machine.lock()?;
+        Ok(Self { machine, timeout, remote_step, progress: Progress::default(), _lock: lock })
+    }
+
+    fn is_only_check(&self) -> bool {
+        self.remote_step == Some(RemoteStep::Check)
+    }
+
     async fn server(&mut self, flags: ServerFlags, inherit: InheritSettings) -> Result<()> {
         let machine = self.machine;
         let file = flags.server.config.clone();
@@ -121,11 +164,14 @@ impl Installer<'_> {
         checks::server(machine, &replica, inherit).await?;
         if let Some(node) = &node {
             checks::node_beside(&replica, node)?;
-            checks::agent(node)
+            self.check_node(node)
                 .await
                 .context("this machine cannot be a node (--no-node installs only the replica)")?;
         }
         self.progress.end("checked");
+        if self.is_only_check() {
+            return Ok(());
+        }
         self.install_units().await?;
 
         self.progress.begin("replica");
@@ -155,6 +201,12 @@ impl Installer<'_> {
             self.progress.end("its pod is ready");
         }
 
+        if self.remote_step.is_some() {
+            if let Some(node) = &node {
+                runtime::advise(&node.config).await;
+            }
+            return Ok(());
+        }
         self.print_total();
         kubeconfig::share(&access::kubeconfig(&replica.config));
         let ports = [replica.config.listen, replica.config.peer_listen];
@@ -189,14 +241,19 @@ impl Installer<'_> {
             node.join_own_replica(machine, replica);
         }
         self.progress.begin("machine");
-        if admin.is_none() {
+        if admin.is_none() && !self.is_only_check() {
             checks::can_join(&node).await?;
         }
-        checks::agent(&node).await?;
+        self.check_node(&node).await?;
         self.progress.end("checked");
+        if self.is_only_check() {
+            return Ok(());
+        }
         self.install_units().await?;
         self.start_node(&node, admin.as_ref()).await?;
-        self.print_total();
+        if self.remote_step.is_none() {
+            self.print_total();
+        }
         runtime::advise(&node.config).await;
         Ok(())
     }
@@ -217,6 +274,11 @@ impl Installer<'_> {
         self.print_total();
         checks::advise_on_firewall(self.machine, &[gateway.config.listen]).await;
         Ok(())
+    }
+
+    async fn check_node(&self, node: &Draft<AgentConfig>) -> Result<()> {
+        checks::agent(node).await?;
+        if self.is_only_check() { Ok(()) } else { checks::nftables() }
     }
 
     async fn install_units(&mut self) -> Result<()> {
@@ -253,7 +315,7 @@ impl Installer<'_> {
         });
         let mut own_token = None;
         if let Some(admin) = admin {
-            match access::with_timeout(create_node_token(admin)).await {
+            match access::create_token(admin, Role::Agent.token_role()).await {
                 Ok(token) => {
                     self.machine.save_token(Role::Agent, &token.to_string())?;
                     own_token = Some((admin, token.id));
@@ -270,12 +332,8 @@ impl Installer<'_> {
         service.wait(&mut self.progress, self.timeout, probe).await?;
         if let Some((admin, id)) = own_token {
             remove_file(&token_file)?;
-            let delete = async {
-                let mut cluster = grpc::cluster(admin).await?;
-                grpc::call(cluster.delete_token(DeleteTokenRequest { id })).await
-            };
             // A token that cannot be deleted now expires by itself, and nobody has a copy.
-            let _ = access::with_timeout(delete).await;
+            let _ = access::delete_token(admin, id).await;
         }
         Ok(())
     }
@@ -283,11 +341,4 @@ impl Installer<'_> {
     fn print_total(&self) {
         println!("\nKontiki is installed after {}.", self.progress.total());
     }
-}
-
-async fn create_node_token(admin: &ClientConfig) -> Result<Token> {
-    let request =
-        CreateTokenRequest { role: Role::Agent.token_role().to_owned(), ttl_s: OWN_TOKEN_TTL_S };
-    let mut cluster = grpc::cluster(admin).await?;
-    Token::parse(&grpc::call(cluster.create_token(request)).await?.token)
 }

@@ -101,7 +101,10 @@ pub async fn agent(draft: &Draft<AgentConfig>) -> Result<()> {
     if config.hollow > 0 {
         bail!("simulated nodes cannot be installed. Remove `hollow` from the config.");
     }
-    runtime::check(config, &config.runtime_kind()?).await?;
+    runtime::check(config, &config.runtime_kind()?).await
+}
+
+pub fn nftables() -> Result<()> {
     ensure!(has_program("nft"), "the program nft is missing. Install the package nftables.");
     Ok(())
 }
@@ -184,6 +187,23 @@ fn check_space(data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
+pub enum Firewall {
+    Firewalld,
+    Ufw,
+}
+
+impl Firewall {
+    /// The firewall that is active on this machine.
+    pub async fn find(machine: &Machine) -> Option<Self> {
+        let firewalld = machine.systemd().state("firewalld.service").await;
+        if firewalld.is_ok_and(|state| !state.is_stopped) {
+            return Some(Self::Firewalld);
+        }
+        let ufw = std::fs::read_to_string(machine.path("/etc/ufw/ufw.conf")).unwrap_or_default();
+        ufw.lines().any(|line| line.trim() == "ENABLED=yes").then_some(Self::Ufw)
+    }
+}
+
 /// Prints how to open a service's ports if the machine has a firewall. Whom to let in is the
 /// administrator's decision.
 pub async fn advise_on_firewall(machine: &Machine, addresses: &[SocketAddr]) {
@@ -195,16 +215,15 @@ pub async fn advise_on_firewall(machine: &Machine, addresses: &[SocketAddr]) {
     if ports.is_empty() {
         return;
     }
-    let firewalld = machine.systemd().state("firewalld.service").await;
-    let ufw = std::fs::read_to_string(machine.path("/etc/ufw/ufw.conf")).unwrap_or_default();
-    let command = if firewalld.is_ok_and(|state| !state.is_stopped) {
-        let flags: Vec<String> = ports.iter().map(|it| format!("--add-port={it}/tcp")).collect();
-        let flags = flags.join(" ");
-        format!("sudo firewall-cmd --permanent {flags} && sudo firewall-cmd --reload")
-    } else if ufw.lines().any(|line| line.trim() == "ENABLED=yes") {
-        format!("sudo ufw allow {}/tcp", ports.join(","))
-    } else {
-        return;
+    let command = match Firewall::find(machine).await {
+        Some(Firewall::Firewalld) => {
+            let flags: Vec<String> =
+                ports.iter().map(|it| format!("--add-port={it}/tcp")).collect();
+            let flags = flags.join(" ");
+            format!("sudo firewall-cmd --permanent {flags} && sudo firewall-cmd --reload")
+        }
+        Some(Firewall::Ufw) => format!("sudo ufw allow {}/tcp", ports.join(",")),
+        None => return,
     };
     println!("This machine has a firewall. If you have not let other machines in yet, run:");
     println!("  {command}");

@@ -180,7 +180,7 @@ fn read_token(source: impl Read) -> Result<Token> {
     let mut bytes = Vec::new();
     source.take(MAX_TOKEN_BYTES).read_to_end(&mut bytes)?;
     let text = String::from_utf8_lossy(&bytes);
-    let line = text.lines().find(|line| !line.trim().is_empty());
+    let line = text.split(['\n', '\r']).find(|line| !line.trim().is_empty());
     Token::parse(line.unwrap_or_default())
 }
 
@@ -277,6 +277,7 @@ mod tests {
         let token = Token::generate("ab".repeat(32));
         let text = format!("\u{feff}{token}\r\n\r\nOn the machine that joins:\r\n");
         assert_eq!(read_token(text.as_bytes()).unwrap(), token);
+        assert_eq!(read_token(text.replace('\n', "").as_bytes()).unwrap(), token);
         assert!(read_token(std::io::repeat(0)).is_err());
         assert!(read_token(std::io::empty()).is_err());
     }
