@@ -1,4 +1,7 @@
-//! `kontiki token`: manages the tokens with which nodes, replicas and gateways join.
+//! `kontiki token`: manages the tokens with which nodes, replicas and gateways join, and creates
+//! those of CI pipelines.
+
+mod ci;
 
 use anyhow::{Context as _, Result, bail};
 use clap::Subcommand;
@@ -40,17 +43,32 @@ enum Action {
         /// Id of the token
         id: String,
     },
+    /// Create a kubeconfig for a CI pipeline, which may only deploy to one namespace
+    ///
+    /// Creates the namespace, a ServiceAccount and its RoleBinding to the role `edit`, unless they
+    /// exist. Run the command again for a new token. Deleting the ServiceAccount revokes all of its
+    /// tokens.
+    Ci {
+        #[command(flatten)]
+        flags: ci::Flags,
+        /// How long the token is valid, such as 24h or 90d
+        #[arg(long, default_value = "90d")]
+        ttl: String,
+    },
 }
 
 pub async fn run(args: Args) -> Result<()> {
     let client_config = args.kubeconfig.load_with_failover().await?;
-    let mut cluster = grpc::cluster(&client_config).await?;
+    let connect = || grpc::cluster(&client_config);
     match args.action {
+        Action::Ci { flags, ttl } => {
+            ci::run(flags, parse_ttl_s(&ttl)?, &args.kubeconfig, &client_config).await?;
+        }
         Action::Create { role, ttl, format } => {
             let role = role.as_str();
             let ttl_s = parse_ttl_s(&ttl)?;
             let request = CreateTokenRequest { role: role.to_owned(), ttl_s };
-            let token = grpc::call(cluster.create_token(request)).await?.token;
+            let token = grpc::call(connect().await?.create_token(request)).await?.token;
             let service = if role == "node" { "agent" } else { role };
             let endpoint = client_config.endpoint();
             let join = format!("{service} --join {}", shlex::try_quote(endpoint)?);
@@ -72,7 +90,8 @@ pub async fn run(args: Args) -> Result<()> {
             }
         }
         Action::List { format } => {
-            let tokens = grpc::call(cluster.list_tokens(ListTokensRequest {})).await?.tokens;
+            let tokens =
+                grpc::call(connect().await?.list_tokens(ListTokensRequest {})).await?.tokens;
             if format.is_document() {
                 let row = |token: &kontiki_proto::cluster::Token| json!({ "id": token.id, "role": token.role, "expires": token.expires_unix_s });
                 return format.print(&tokens.iter().map(row).collect());
@@ -84,7 +103,8 @@ pub async fn run(args: Args) -> Result<()> {
             output::table(&["ID", "ROLE", "EXPIRES"], &rows);
         }
         Action::Delete { id } => {
-            grpc::call(cluster.delete_token(DeleteTokenRequest { id: id.clone() })).await?;
+            grpc::call(connect().await?.delete_token(DeleteTokenRequest { id: id.clone() }))
+                .await?;
             println!("token {id} was deleted");
         }
     }
