@@ -91,13 +91,12 @@ make_rpm() {
     mv "$top/RPMS/$MACHINE"/*.rpm "$WORK/out/kontiki-$VERSION-1.$MACHINE.rpm"
 }
 
-# Prints a folder with Debian 12's nft for ARCH, the libraries that it needs beyond the C library, and their licences.
-nft_folder() {
-    local folder=${XDG_CACHE_HOME:-$HOME/.cache}/kontiki/nft-bookworm-$ARCH package
+# debian_folder NAME PACKAGE...: prints a cached folder with the files of these packages of Debian 12 for ARCH.
+debian_folder() {
+    local folder=${XDG_CACHE_HOME:-$HOME/.cache}/kontiki/$1-bookworm-$ARCH package
     if [ ! -e "$folder/complete" ]; then
         rm -rf "$folder"
-        download_from_debian bookworm "$ARCH" "$folder/apt" nftables libnftables1 libnftnl11 libmnl0 libxtables12 libjansson4 \
-            libgmp10 libedit2 libbsd0 libmd0 libtinfo6 >&2
+        download_from_debian bookworm "$ARCH" "$folder/apt" "${@:2}" >&2
         for package in "$folder"/apt/*.deb; do
             dpkg-deb -x "$package" "$folder"
             dpkg-deb --show "$package"
@@ -106,6 +105,21 @@ nft_folder() {
         touch "$folder/complete"
     fi
     echo "$folder"
+}
+
+# Prints a folder with nft, the libraries that it needs beyond the C library, and their licences.
+nft_folder() {
+    debian_folder nft nftables libnftables1 libnftnl11 libmnl0 libxtables12 libjansson4 libgmp10 libedit2 libbsd0 libmd0 libtinfo6
+}
+
+# copy_licences FOLDER ROOT PACKAGE: copies the licences in a folder of `debian_folder` to an image, and lists its packages in the
+# documentation of PACKAGE.
+copy_licences() {
+    local licence
+    install -D -m 644 -t "$2/usr/share/doc/$3" "$1/packages.txt"
+    for licence in "$1"/usr/share/doc/*/copyright; do
+        install -D -m 644 "$licence" "$2${licence#"$1"}"
+    done
 }
 
 # copy_libraries PROGRAM FOLDER [PACKAGES]: copies all libraries that a program needs, from unpacked packages or the compiler's.
@@ -122,7 +136,7 @@ copy_libraries() {
 # stage_image_programs ROOT BINARY: puts the binary and nft into an image's root. The image is also that of nodes in containers, so
 # /kontiki and /nft are laid out as crates/tools/local/src/containers/image.rs expects.
 stage_image_programs() {
-    local root=$1 binary=$2 loader nft licence
+    local root=$1 binary=$2 loader nft
     nft=$(nft_folder)
     mkdir -p "$root"/{kontiki,root,usr/bin}
     mkdir -m 1777 "$root/tmp"
@@ -135,18 +149,27 @@ stage_image_programs() {
     ln "$root$loader" "$root/nft/ld.so"
     ln "$root/lib/$MACHINE-linux-gnu/libc.so.6" "$root/nft/"
     copy_libraries "$root/nft/nft" "$root/nft" "$nft"
-    install -D -m 644 -t "$root/usr/share/doc/nftables" "$nft/packages.txt"
-    for licence in "$nft"/usr/share/doc/*/copyright; do
-        install -D -m 644 "$licence" "$root${licence#"$nft"}"
-    done
+    copy_licences "$nft" "$root" nftables
 }
 
-# An archive as `docker save` writes it, with one layer: the binary, nft, their libraries, and the public CAs.
+# stage_ssh ROOT: adds the SSH client for `kontiki install cluster`, and the shell through which ssh reaches a jump host.
+stage_ssh() {
+    local root=$1 packages
+    packages=$(debian_folder ssh openssh-client dash libssl3 zlib1g libselinux1 libpcre2-8-0 libgssapi-krb5-2 libkrb5-3 libk5crypto3 \
+        libkrb5support0 libcom-err2 libkeyutils1)
+    install "$packages/usr/bin/ssh" "$root/usr/bin/"
+    install -D "$packages/bin/dash" "$root/bin/sh"
+    copy_libraries "$root/usr/bin/ssh" "$root/lib/$MACHINE-linux-gnu" "$packages"
+    copy_licences "$packages" "$root" openssh-client
+}
+
+# An archive as `docker save` writes it, with one layer: the binary, nft, ssh, their libraries, and the public CAs.
 make_image() {
     local root=$WORK/layer image=$WORK/image layer config
     need_packages ca-certificates
     mkdir -p "$image" "$root"/{etc/ssl/certs,usr/share/doc/kontiki,var/lib/kontiki}
     stage_image_programs "$root" "$WORK/usr/bin/kontiki"
+    stage_ssh "$root"
     cp "$WORK"/usr/share/doc/kontiki/*LICENSE* "$root/usr/share/doc/kontiki/"
     # Containers of Debian may leave it out.
     [ ! -e /usr/share/doc/libc6/copyright ] || install -D -m 644 -t "$root/usr/share/doc/libc6" /usr/share/doc/libc6/copyright
