@@ -1,11 +1,11 @@
 //! `kontiki install cluster`: installs a cluster on other machines, over SSH.
 //!
 //! The command runs `kontiki install server` or `agent` on each machine, so the result is the same
-//! as that of an installation by hand. It keeps no state: each run asks the machines what they have,
-//! and does what is missing.
+//! as that of an installation by hand. It keeps no state: each run asks the machines what they
+//! have, and does what is missing.
 //!
 //! ```text
-//! survey ─▶ first replica ─▶ settings ─▶ other machines ─▶ kubeconfig ─▶ trials ─▶ gaps
+//! survey ─▶ first replica ─▶ settings ─▶ other machines ─▶ backup, notification ─▶ context ─▶ gaps
 //! ```
 
 mod api_address;
@@ -23,13 +23,14 @@ mod ssh;
 mod survey;
 mod user_files;
 
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::future::join_all;
 use kontiki_base::retry::Policy;
-use kontiki_findings::Finding;
+use kontiki_findings::{Check, Finding};
 use kontiki_pki::Token;
 use kontiki_settings::NOTIFY_TO;
 
@@ -45,7 +46,7 @@ use super::protocol::{AdminRequest, ClusterState, Request};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub async fn run(flags: ClusterFlags, timeout: Duration, check: CheckSettings) -> Result<()> {
-    let ssh = Ssh { config: flags.ssh_config.clone(), service_timeout: timeout };
+    let ssh = Ssh::new(flags.ssh_config.as_deref(), timeout)?;
     let inputs = Inputs::read(flags, check)?;
     let mut sessions = Vec::new();
     let outcome = check_and_install(inputs, &ssh, &mut sessions).await;
@@ -89,7 +90,8 @@ impl Installation<'_> {
 
         let mut gaps = Vec::new();
         let mut failed = Vec::new();
-        if let Err(error) = self.try_backups(sessions, &mut gaps).await {
+        let backups = self.try_backups(sessions, &mut gaps).await;
+        if let Err(error) = &backups {
             gaps.push(format!("Backups do not work yet: {error:#}"));
             failed.push("backups");
         }
@@ -103,9 +105,13 @@ impl Installation<'_> {
         }
         let cluster: ClusterState = first.admin(AdminRequest::State).await?;
         self.save_context(first, &cluster, &mut gaps).await?;
-        let findings: Vec<Finding> = first.admin(AdminRequest::Findings).await?;
+        let mut findings: Vec<Finding> = first.admin(AdminRequest::Findings).await?;
+        if backups.is_err() {
+            // That failure is listed already.
+            findings.retain(|it| it.check != Check::BACKUPS);
+        }
         gaps.extend(gaps::list(&self.survey.plan, &cluster, &findings));
-        if let Some(key) = self.inputs.backup_key.as_ref().filter(|it| it.is_new()) {
+        if let Some(key) = self.inputs.backup_key.as_ref().filter(|it| it.is_private) {
             gaps.push(format!(
                 "Nobody can restore the backups without {}. Copy it to a safe place, such as your \
                  password manager.",
@@ -265,10 +271,12 @@ impl Installation<'_> {
     }
 
     fn print_summary(&self, cluster: &ClusterState, gaps: &[String]) {
-        let nodes = self.survey.plan.machines.iter().filter(|it| it.runs_pods());
-        let of_nodes = Vec::from_iter(nodes.map(|it| it.address.to_string())).join(", ");
-        let pool = cluster.settings.get(settings::ADDRESS_POOL);
-        println!("Point the DNS names of your sites at {}.", pool.unwrap_or(&of_nodes));
+        let target = match cluster.settings.get(settings::ADDRESS_POOL) {
+            Some(pool) if pool.parse::<IpAddr>().is_ok() => pool,
+            Some(_) => "the address that `kubectl get ingresses` shows after a deploy",
+            None => "the public addresses of the machines",
+        };
+        println!("Point the DNS names of your sites at {target}.");
         println!("Then run `kontiki compose up --build` in the directory of a project.");
         if gaps.is_empty() {
             println!("\nThe checks have found nothing that is unprotected.");

@@ -20,24 +20,30 @@ pub struct BackupKey {
     pub file: PathBuf,
     /// The public key.
     pub recipient: String,
+    /// Whether the file holds the private key, and not just the public one.
+    pub is_private: bool,
     /// The private key, if the file does not exist yet.
     unsaved: Option<age::x25519::Identity>,
 }
 
 impl BackupKey {
-    /// Reads the first private or public key of the file. If the file does not exist, this
-    /// generates a key, but does not save it yet.
+    /// Reads the first private key of the file, or else its first public key. If the file does not
+    /// exist, this generates a key, but does not save it yet.
     pub fn load_or_generate(file: &Path) -> Result<Self> {
         if file.exists() {
-            let recipient = files::read(file)?.lines().find_map(recipient_of);
+            let text = files::read(file)?;
+            let of_private_key = text.lines().map(str::trim).find_map(recipient_of);
+            let is_private = of_private_key.is_some();
+            let public_key = text.lines().map(str::trim).find(|line| line.starts_with("age1"));
+            let recipient = of_private_key.or(public_key.map(str::to_owned));
             let missing = || format!("{} contains no key of age-keygen", file.display());
             let recipient = recipient.with_context(missing)?;
-            return Ok(Self { file: file.to_owned(), recipient, unsaved: None });
+            return Ok(Self { file: file.to_owned(), recipient, is_private, unsaved: None });
         }
         user_files::check_lasts(file)?;
         let identity = age::x25519::Identity::generate();
         let recipient = identity.to_public().to_string();
-        Ok(Self { file: file.to_owned(), recipient, unsaved: Some(identity) })
+        Ok(Self { file: file.to_owned(), recipient, is_private: true, unsaved: Some(identity) })
     }
 
     pub fn is_new(&self) -> bool {
@@ -60,11 +66,8 @@ impl BackupKey {
     }
 }
 
+/// The public key of a line that holds a private key.
 fn recipient_of(line: &str) -> Option<String> {
-    let line = line.trim();
-    if line.starts_with("age1") {
-        return Some(line.to_owned());
-    }
     let classic = line.parse::<age::x25519::Identity>().map(|it| it.to_public().to_string());
     classic.or_else(|_| line.parse::<age::pq::Identity>().map(|it| it.to_public().to_string())).ok()
 }

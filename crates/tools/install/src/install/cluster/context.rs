@@ -67,8 +67,8 @@ impl Contexts {
         Ok(Self { file: paths.swap_remove(0), merged })
     }
 
-    /// Chooses the name of the context. `authorities` are the digests of the cluster's CAs, of which
-    /// a new cluster has none.
+    /// Chooses the name of the context. `authorities` are the digests of the cluster's CAs, of
+    /// which a new cluster has none.
     pub fn choose_name(
         &self,
         wanted: Option<&str>,

@@ -7,16 +7,19 @@
 //! bootstrap.sh ─▶ sudo's password, if needed ─▶ the binary, if needed ─▶ requests
 //! ```
 
+use std::fs;
 use std::os::unix::fs::FileExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_io::files;
 use kontiki_local_engine::own_container::is_in_release_image;
 use serde::de::DeserializeOwned;
 use serde_json::json;
+use tempfile::NamedTempFile;
 use tokio::io::{
     AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader,
 };
@@ -40,9 +43,9 @@ const OPTIONS: [&str; 5] = [
     "RemoteCommand=none",
     "RequestTTY=no",
 ];
-/// Further options in the release's image, where the configuration is mounted read-only and may
-/// have been written for the ssh of macOS.
-const IMAGE_OPTIONS: [&str; 2] = ["IgnoreUnknown=UseKeychain", "ControlPath=none"];
+/// Precedes the user's configuration in the release's image, where that is mounted read-only and
+/// may have been written for the ssh of macOS.
+const IMAGE_PREAMBLE: &str = "IgnoreUnknown UseKeychain\nControlPath none\n";
 const IMAGE_CONFIG: &str = "/root/.ssh/config";
 
 /// How long a machine may be silent, beyond the time that it waits for a service. This also covers
@@ -58,23 +61,35 @@ const CHUNK_BYTES: u64 = 256 << 10;
 const SSH_FAILED: i32 = 255;
 
 pub struct Ssh {
-    /// The file of `--ssh-config`.
-    pub config: Option<PathBuf>,
+    /// The configuration file, unless ssh reads its default files.
+    config: Option<PathBuf>,
+    /// Removes `config` when it is dropped, if that is a copy.
+    _copy: Option<NamedTempFile>,
     /// How long a machine waits for a service.
     pub service_timeout: Duration,
 }
 
 impl Ssh {
+    /// `config` is the file of `--ssh-config`.
+    pub fn new(config: Option<&Path>, service_timeout: Duration) -> Result<Self> {
+        let mut copy = None;
+        // In the image, ssh gets a copy of the configuration. It would refuse the mounted file,
+        // which does not belong to root. And unlike options, a file also applies to jump hosts.
+        if is_in_release_image()
+            && let Some(config) = config.or(Some(Path::new(IMAGE_CONFIG)).filter(|it| it.exists()))
+        {
+            let text = format!("{IMAGE_PREAMBLE}{}", files::read(config)?);
+            let file = NamedTempFile::new().and_then(|it| fs::write(&it, text).map(|()| it));
+            copy = Some(file.context("cannot copy the configuration of ssh")?);
+        }
+        let config = copy.as_ref().map(NamedTempFile::path).or(config).map(Path::to_owned);
+        Ok(Self { config, _copy: copy, service_timeout })
+    }
+
     fn command(&self) -> Command {
         let mut command = Command::new("ssh");
         command.args(OPTIONS.iter().flat_map(|option| ["-o", option]));
-        let mut config = self.config.clone();
-        if is_in_release_image() {
-            command.args(IMAGE_OPTIONS.iter().flat_map(|option| ["-o", option]));
-            // The mounted file does not belong to root, so ssh only reads it if it is named.
-            config = config.or(Some(PathBuf::from(IMAGE_CONFIG)).filter(|it| it.exists()));
-        }
-        if let Some(config) = config {
+        if let Some(config) = &self.config {
             command.arg("-F").arg(config);
         }
         command.kill_on_drop(true);
