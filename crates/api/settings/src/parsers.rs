@@ -44,12 +44,13 @@ pub enum Issuer {
     Disabled,
 }
 
-/// The lines that are not empty, without comments.
+/// The lines that are not empty, without comments. A line may end with LF, CRLF or CR.
 pub(crate) fn lines(text: &str) -> Result<impl Iterator<Item = &str>, Error> {
-    if text.lines().count() > MAX_LINES {
+    let all = text.lines().flat_map(|line| line.split('\r'));
+    if all.clone().count() > MAX_LINES {
         return Err(Error::TooMany(MAX_LINES));
     }
-    let uncommented = text.lines().map(|line| line.split_once('#').map_or(line, |it| it.0).trim());
+    let uncommented = all.map(|line| line.split_once('#').map_or(line, |it| it.0).trim());
     Ok(uncommented.filter(|line| !line.is_empty()))
 }
 

@@ -39,6 +39,18 @@ fn file_with_a_bom_and_crlf_reads_like_a_clean_one() {
 }
 
 #[test]
+fn lines_may_end_with_cr_alone() {
+    for (key, clean) in [
+        ("dns-hosts", "# hosts\n10.0.0.1 nas\n10.0.0.2 printer"),
+        ("dns-stub-domains", "corp 10.0.0.1\nlab 10.0.0.2"),
+        ("reserved-hosts", "a.test blue # team\nb.test green"),
+        ("address-pool", "10.0.0.1 # first\n10.0.0.2"),
+    ] {
+        assert_eq!(parse(key, &clean.replace('\n', "\r")), Ok(parse(key, clean).unwrap()), "{key}");
+    }
+}
+
+#[test]
 fn addresses_of_a_name_keep_their_order_without_repetitions() {
     let addresses: Vec<IpAddr> = (0..5000_u32).rev().map(|it| it.to_be_bytes().into()).collect();
     let lines: String = addresses.iter().map(|address| format!("{address} nas NAS\n")).collect();

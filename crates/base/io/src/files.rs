@@ -14,12 +14,16 @@ use crate::atomic_file::{self, Durability, Mode};
 pub const DEFAULT_DOCKER_HOST: &str = "unix:///var/run/docker.sock";
 
 /// Reads a text file, without the byte order mark that some editors put at its start.
+///
+/// A line that ends with CR alone gets an LF instead, because `str::lines` and most parsers only
+/// know LF and CRLF. CRLF is kept, so that a file that is written back keeps its line ends.
 pub fn read(path: &Path) -> Result<String> {
     let text = read_verbatim(path)?;
-    Ok(text.strip_prefix('\u{feff}').unwrap_or(&text).to_owned())
+    let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
+    Ok(Vec::from_iter(text.split("\r\n").map(|part| part.replace('\r', "\n"))).join("\r\n"))
 }
 
-/// Reads a text file without stripping a byte order mark.
+/// Reads a text file with its byte order mark and its line ends as they are.
 pub fn read_verbatim(path: &Path) -> Result<String> {
     let failed = || format!("cannot read {}", path.display());
     let bytes = fs::read(path).with_context(failed)?;
@@ -81,6 +85,13 @@ mod tests {
         fs::write(&file, b"\xff\xfea\0").unwrap();
         let error = format!("{:#}", read(file.path()).unwrap_err());
         assert!(error.ends_with("not UTF-8 text"), "{error}");
+    }
+
+    #[test]
+    fn cr_alone_ends_a_line() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, "# a\rb\r\nc\nd\r").unwrap();
+        assert_eq!(read(file.path()).unwrap(), "# a\nb\r\nc\nd\n");
     }
 
     #[test]

@@ -198,8 +198,8 @@ pub(crate) fn read_drop_in(path: &Path) -> Result<Table, Error> {
     if text.len() as u64 > MAX_DROP_IN_BYTES {
         return Err(invalid(format!("the file has more than {MAX_DROP_IN_BYTES} bytes")));
     }
-    let text = text.trim_start_matches('\u{feff}');
-    toml::from_str(text).map_err(|error| {
+    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
+    toml::from_str(&text).map_err(|error| {
         // The error's own text quotes the line, which may hold a registry's password.
         let before = text.bytes().take(error.span().map_or(0, |span| span.start));
         let line = before.filter(|byte| *byte == b'\n').count() + 1;

@@ -233,7 +233,7 @@ fn config_follows_the_machine_and_the_drop_ins() {
     node.host.can_lower_oom_score = false;
     machine.put("bin/crun", "");
     let drop_in = |value: bool| {
-        format!("\u{feff}version = 3\r\n[plugins.'{RUNTIME}']\r\nenable_cdi = {value}\r\n")
+        format!("\u{feff}version = 3\r[plugins.'{RUNTIME}']\r\nenable_cdi = {value}\r\n")
     };
     machine.put("drop-ins/1.toml", drop_in(true));
     machine.put("drop-ins/2.toml", drop_in(false));

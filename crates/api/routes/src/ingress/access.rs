@@ -137,7 +137,9 @@ fn users(secret: &Secret, is_map: bool) -> (BTreeMap<String, String>, usize) {
     let entries: Vec<(&str, &str)> = if is_map {
         texts.iter().map(|(user, hash)| (*user, hash.trim())).collect()
     } else {
-        let lines = texts.iter().flat_map(|(_, text)| text.trim_start_matches('\u{feff}').lines());
+        let lines = texts
+            .iter()
+            .flat_map(|(_, text)| text.trim_start_matches('\u{feff}').split(['\n', '\r']));
         lines
             .map(str::trim)
             .filter(|line| !line.is_empty() && !line.starts_with('#'))

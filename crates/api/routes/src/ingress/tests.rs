@@ -25,7 +25,7 @@ impl Resolver for FakeResolver {
 
     fn secret(&self, _: &str, name: &str) -> Option<Arc<Secret>> {
         let text = match name {
-            "users" => "\u{feff}ann:{PLAIN}pw:a comment\r\n\r\n# nobody\r\n",
+            "users" => "\u{feff}# users\rann:{PLAIN}pw:a comment\r\n\r\n# nobody\r\n",
             "des" => "bob:rqXexS6ZhobKA",
             _ => return None,
         };

@@ -95,7 +95,7 @@ fn read(file: &Path) -> Result<Credentials> {
 fn parse(text: &str) -> Option<Credentials> {
     let mut is_default = true;
     let mut settings = Vec::new();
-    for line in text.lines().map(str::trim) {
+    for line in text.split(['\n', '\r']).map(str::trim) {
         if line.starts_with('[') {
             is_default = line == "[default]";
         } else if is_default && let Some((name, value)) = line.split_once('=') {
@@ -121,5 +121,6 @@ mod tests {
         );
         let found = parse(&text).unwrap();
         assert_eq!((found.key(), found.secret(), found.token()), ("a", "b=", None));
+        assert_eq!(parse(&text.replace('\n', "")).unwrap().secret(), "b=");
     }
 }

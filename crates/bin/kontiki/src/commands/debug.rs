@@ -253,7 +253,7 @@ fn redacted(path: &Path) -> Result<String> {
     if n_unreadable > UNREADABLE_CHARS || text.matches('\0').count() > text.len() / 4 {
         bail!("omitted, because it is not UTF-8 text");
     }
-    let text = text.replace('\0', "").replace("\r\n", "\n");
+    let text = text.replace('\0', "").replace("\r\n", "\n").replace('\r', "\n");
     redact::file(&text).context("omitted, because it contains a Secret")
 }
 
