@@ -171,7 +171,7 @@ request_sample() {
     curl --silent --show-error --max-time 20 "$(sed -n 's/^ *curl //p' install.log | sed -n "$1p")"
 }
 
-# The steps of docs/operate/create-cluster.md and docs/operate/firewalls.md.
+# The steps of docs/operate/install-by-hand.md and docs/operate/firewalls.md.
 install_kontiki() {
     local began
     firewall-cmd --quiet --add-port=6443/tcp

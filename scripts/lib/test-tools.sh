@@ -1,6 +1,9 @@
 # The programs that the Rust tests start. Sourced after env.sh, browser.sh and runtime.sh.
 # shellcheck shell=bash
 
+# shellcheck source=scripts/lib/sshd.sh
+. "$ROOT/scripts/lib/sshd.sh"
+
 need_test_tools() {
     need_build_tools
     need_docker
@@ -17,6 +20,8 @@ need_test_tools() {
     need_s3_server
     need_oidc_provider
     need_notification_servers
+    need_packages iproute2 nftables procps
+    need_sshd
     need_nextest
 }
 

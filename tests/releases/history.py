@@ -118,7 +118,8 @@ class History:
         script = f"""
             export KUBECONFIG=~/{step.user}.kubeconfig
             mkdir -p {self.namespace}/{step.version} && cd {self.namespace}/{step.version} && cat >compose.yaml || exit
-            git init --quiet 2>/dev/null; git add .; git -c user.name={step.user} -c user.email=none commit --quiet -m {step.version}
+            git init --quiet 2>/dev/null; git remote add origin https://git.example.com/shop
+            git add .; git -c user.name={step.user} -c user.email=none commit --quiet -m {step.version}
             kontiki compose -n {self.namespace} {arguments} &
             {fault}
             wait $!

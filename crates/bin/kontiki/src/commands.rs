@@ -60,7 +60,7 @@ enum Command {
     Up(up::Args),
     /// Another name for `stop`
     Down(down::Args),
-    /// Make this machine a replica, a node or a gateway, as a service of systemd
+    /// Install a cluster over SSH, or make this machine a replica, a node or a gateway
     Install(install::Args),
     /// Take this machine out of its cluster, and remove Kontiki and its data
     Uninstall(uninstall::Args),
@@ -139,7 +139,7 @@ enum Command {
     /// and asks for confirmation. After an interruption, run it again. Exits with 1 if a claim was
     /// not restored.
     Retire(retire::Args),
-    /// Create, list and delete join tokens
+    /// Create, list and delete join tokens, or give a CI pipeline its token
     Token(token::Args),
     /// Save, restore and inspect snapshots
     Snapshot(snapshot::Args),
@@ -196,9 +196,11 @@ impl Cli {
         self.impact.name_cluster();
         match self.command {
             Command::Up(args) => block_on(up::run(args)),
-            Command::Install(args) => {
-                block_on(install::run(args, kontiki_replica_settings::inherit))
-            }
+            Command::Install(args) => block_on(install::run(
+                args,
+                kontiki_replica_settings::inherit,
+                kontiki_replica_settings::check,
+            )),
             Command::Uninstall(args) => block_on(uninstall::run(args)),
             Command::SwitchRuntime(args) => {
                 block_on(switch_runtime::run(args, kontiki_node::open_runtime))

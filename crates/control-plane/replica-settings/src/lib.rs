@@ -29,4 +29,4 @@ pub use self::live::LiveSettings;
 pub use self::oidc::OidcSources;
 pub use self::recorder::{Recorder, from_snapshot, inherit};
 pub use self::stored::stored_destination;
-pub use self::values::Parsed;
+pub use self::values::{Parsed, check};

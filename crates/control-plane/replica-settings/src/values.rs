@@ -94,6 +94,12 @@ impl Parsed {
     }
 }
 
+/// Checks the settings of a cluster that does not exist yet. `values` includes the credentials.
+pub fn check(values: &BTreeMap<String, String>) -> Result<()> {
+    let groups: BTreeSet<&str> = values.keys().map(|key| group_of(key)).collect();
+    groups.into_iter().try_for_each(|group| Parsed::default().add(group, &in_group(values, group)))
+}
+
 /// Parses each of `values` as the type that is declared for its key, and sets it in `settings`.
 fn declare(mut settings: ReplicaSettings, values: &Values) -> Result<ReplicaSettings> {
     for (key, text) in values {

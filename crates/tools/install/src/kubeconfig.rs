@@ -79,7 +79,7 @@ fn as_caller<T: Send>(work: impl FnOnce(&Path) -> Result<T> + Send) -> Result<T>
 
 /// Changes a kubeconfig, and deletes the file if no entry is left. Returns `None` without a change
 /// if the file is a link to the replica's kubeconfig `own`.
-fn edit<T>(file: &Path, own: &Path, change: impl FnOnce(&mut Value) -> T) -> Result<Option<T>> {
+pub fn edit<T>(file: &Path, own: &Path, change: impl FnOnce(&mut Value) -> T) -> Result<Option<T>> {
     // The file is replaced by a rename, so a symbolic link has to be resolved first.
     let real: PathBuf =
         file.canonicalize().or_else(|_| fs::read_link(file)).unwrap_or_else(|_| file.to_owned());
@@ -113,7 +113,7 @@ fn edit<T>(file: &Path, own: &Path, change: impl FnOnce(&mut Value) -> T) -> Res
     Ok(Some(result))
 }
 
-fn read(path: &Path) -> Result<Value> {
+pub fn read(path: &Path) -> Result<Value> {
     let config = serde_saphyr::from_str(&files::read(path)?).map_err(files::yaml_error);
     config.with_context(|| format!("cannot use {}", path.display()))
 }
