@@ -8,6 +8,7 @@
 mod access;
 mod annotations;
 mod foreign;
+pub mod maintenance;
 mod nginx;
 mod references;
 mod syntax;
@@ -166,13 +167,18 @@ fn translate_without_limits(
     let ports = foreign::review(ingress, &mut annotations.problems);
     let mut policy =
         Policy { name: format!("{}/{}", namespace(ingress), name(ingress)), ..Policy::default() };
-    let plain = rules(ingress, plain_path);
+    let mut plain = rules(ingress, plain_path);
     let mut rules = if is_nginx {
         nginx::translate(ingress, resolver, &mut annotations, &mut policy)
     } else {
         report_literal_patterns(ingress, &mut annotations.problems);
         plain.clone()
     };
+    policy.maintenance = maintenance::read(ingress, &mut annotations.problems);
+    if policy.maintenance.as_ref().is_some_and(|it| it.is_on) {
+        maintenance::remove_backends(&mut rules);
+        maintenance::remove_backends(&mut plain);
+    }
     let mut problems = annotations.finish();
     problems.sort_by_key(|problem| problem.kind);
     policy.is_closed = problems.iter().any(|it| it.kind == ProblemKind::Closed);
@@ -182,7 +188,7 @@ fn translate_without_limits(
         }
     }
     let mut routes = Routes { created: created(&ingress.metadata), ..Routes::default() };
-    if is_nginx || policy.is_closed || claim == Claim::Adopted {
+    if is_nginx || policy.is_closed || policy.maintenance.is_some() || claim == Claim::Adopted {
         routes.rules = rules_for_old_agents(plain, claim, &policy);
         routes.annotated = Some(AnnotatedRules { policy, rules });
     } else {

@@ -52,6 +52,8 @@ pub struct Policy {
     pub timeouts: Timeouts,
     pub cors: Option<Cors>,
     pub affinity: Option<Affinity>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub maintenance: Option<Maintenance>,
 }
 
 impl Policy {
@@ -170,6 +172,16 @@ pub struct Redirect {
     /// A template.
     pub location: String,
     pub status_code: u16,
+}
+
+/// A page that the proxy sends with status 503 while no pod is ready, or while it is switched on.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Maintenance {
+    pub is_on: bool,
+    /// An HTML document.
+    pub page: String,
+    pub retry_after_s: u32,
 }
 
 /// The protocol that pods speak.

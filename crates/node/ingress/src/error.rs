@@ -20,6 +20,7 @@ pub enum Cause {
     Reset,
     InvalidResponse,
     ClosedRoute,
+    Maintenance,
     RateLimit,
     NamespaceLimit,
     PasswordsBusy,
@@ -75,6 +76,7 @@ impl Cause {
                 "this route is closed because an annotation cannot be applied. See the Ingress's \
                  events for the reason.",
             ),
+            Self::Maintenance => ("maintenance", 503, "the maintenance page is switched on"),
             // ingress-nginx responds with 503 too, so clients of existing Ingresses expect it.
             Self::RateLimit => ("rate_limit", 503, "too many requests from this address"),
             Self::NamespaceLimit => (

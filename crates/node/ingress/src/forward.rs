@@ -4,7 +4,6 @@
 //! The steps run in the same order as in nginx, so that redirects and CORS preflights need no
 //! credentials.
 
-use std::convert::identity;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -27,7 +26,9 @@ use crate::record::{Outcome, Record, RecordedBody};
 use crate::response::{Body, fail, fail_with, fixed, respond};
 use crate::upstream::{self, Outgoing, Upstream};
 use crate::variables::Variables;
-use crate::{Proxy, affinity, cors, grpc, headers, mirror, nginx, path, redirects, spool};
+use crate::{
+    Proxy, affinity, cors, grpc, headers, maintenance, mirror, nginx, path, redirects, spool,
+};
 
 /// Handles a request, and returns either a pod's response or one from the proxy itself. `raw_head`
 /// has the bytes of an HTTP/1 request's head, as far as they are known.
@@ -94,7 +95,8 @@ pub async fn route(
     let mut response = if cors.as_ref().is_some_and(cors::Verdict::is_preflight) {
         cors::preflight_response()
     } else {
-        forward(proxy, &matched, head, body, outcome).await.unwrap_or_else(identity)
+        let forwarded = forward(proxy, &matched, head, body, outcome).await;
+        forwarded.unwrap_or_else(|error| maintenance::replace_outage(&matched, error))
     };
     if let Some(cors) = cors {
         cors.apply(response.headers_mut());
@@ -153,6 +155,7 @@ async fn forward(
         admission = Box::pin(access::admit(proxy, head, matched)).await?;
         outcome.permits = std::mem::take(&mut admission.permits);
     }
+    maintenance::check(matched)?;
     if let Some(max_bytes) = policy.and_then(|policy| policy.max_body_bytes) {
         body.limit(max_bytes)?;
     }

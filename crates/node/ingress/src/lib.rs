@@ -28,6 +28,7 @@ mod head;
 mod header_case;
 mod headers;
 mod listener;
+mod maintenance;
 mod metrics;
 mod mirror;
 mod nginx;

@@ -100,7 +100,8 @@ impl Drop for Record {
         let route = self.outcome.route.as_deref();
         let metrics = route.unwrap_or_else(|| LazyLock::force(&UNROUTED));
         metrics.observe(self.status, self.cause, duration);
-        if let Some(cause) = self.cause.filter(|cause| *cause != Cause::Pod) {
+        if let Some(cause) = self.cause.filter(|it| !matches!(it, Cause::Pod | Cause::Maintenance))
+        {
             metrics.warn(cause, Some(self.status), self.outcome.upstream);
         }
         if let Some(entry) = &self.outcome.entry {

@@ -269,3 +269,21 @@ fn expressions_and_templates_that_multiply_close_the_ingress() {
     let target = format!("rewrite-target=/{}", "$uri".repeat(17));
     assert!(is_closed("/", 1, &target));
 }
+
+#[test]
+fn maintenance_keeps_requests_from_the_pods_of_older_agents_too() {
+    let n_backends = |path: &str, annotations: &str| {
+        let routes = routes(&ingress("kontiki", path, annotations));
+        [&routes.rules[..], routes.effective_rules()].map(|rules| rules[0].backends.len())
+    };
+    let on = "kontiki.io/maintenance=true";
+    assert_eq!(n_backends("/", on), [0, 0]);
+    assert_eq!(n_backends("/.well-known/acme-challenge/a", on), [1, 1]);
+    assert_eq!(
+        n_backends("/", "kontiki.io/maintenance=false kontiki.io/maintenance-page=a"),
+        [1, 1]
+    );
+    for invalid in ["kontiki.io/maintenance=soon", "kontiki.io/maintenance-retry-after=1h"] {
+        assert_eq!(kinds(&ingress("kontiki", "/", invalid)), [ProblemKind::Ignored]);
+    }
+}

@@ -84,7 +84,7 @@ pub struct Site {
 
 impl Site {
     /// Serves `a.io` from two pods, with one Ingress for each path. Annotations are `NAME=VALUE`,
-    /// separated by spaces.
+    /// separated by spaces. A name without a domain is one of ingress-nginx.
     async fn new(ingresses: &[(&str, &str)]) -> Self {
         let pods = vec![mirror_pod(None).await, mirror_pod(None).await];
         Self::with_pods(ingresses, pods).await
@@ -94,7 +94,10 @@ impl Site {
         let (proxy, address, _) = proxy(vec![("web", pods, false)]).await;
         let routes = ingresses.iter().map(|(path, annotations)| {
             let pairs = annotations.split(' ').filter_map(|pair| pair.split_once('='));
-            let pairs = pairs.map(|(name, value)| (format!("nginx.ingress.kubernetes.io/{name}"), value.into()));
+            let pairs = pairs.map(|(name, value)| {
+                let prefix = if name.contains('/') { "" } else { "nginx.ingress.kubernetes.io/" };
+                (format!("{prefix}{name}"), value.into())
+            });
             let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
             let paths = json!([{"path": path, "pathType": "Prefix", "backend": backend}]);
             let ingress = json!({
@@ -364,4 +367,26 @@ async fn unbuffered_body_streams_and_keeps_its_trailers_unless_access_is_restric
         raw::write(&mut client, "0|x-user: root||").await;
         assert_eq!(raw::read_until(&mut pod, "||").await, end);
     }
+}
+
+#[tokio::test]
+async fn maintenance_page_is_shown_on_request_and_without_pods() {
+    let page = "kontiki.io/maintenance-page=<p>soon kontiki.io/maintenance-retry-after=60";
+    let on = format!("{page} kontiki.io/maintenance=true");
+    let challenge = "/.well-known/acme-challenge/a";
+    let plain = "kontiki.io/maintenance=true";
+    let site =
+        Site::new(&[("/on", &on), ("/off", page), ("/plain", plain), (challenge, &on)]).await;
+    let headers = ["retry-after", "content-type", "cache-control"];
+    let response = site.get("/on", &[]).await;
+    assert_eq!(summary(&response, &headers), "503 60 text/html; charset=utf-8 no-store");
+    assert_eq!(site.text("/on").await, "503 <p>soon");
+    assert!(site.text("/plain").await.starts_with("503 <!DOCTYPE html>"));
+    for path in ["/off", challenge] {
+        assert_eq!(site.text(path).await, format!("200 HTTP/1.1 {path}"));
+    }
+
+    let site = Site::with_pods(&[("/off", page), ("/none", "")], Vec::new()).await;
+    assert_eq!(site.text("/off").await, "503 <p>soon");
+    assert_eq!(site.text("/none").await, "503 the Service has no ready endpoints\n");
 }
