@@ -57,6 +57,10 @@ pub struct Run {
     /// The last part of the run's output. Only included if the request selects a pod by uid.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log: Option<String>,
+    /// When each line of `log` was written, or 0 if that is unknown. Empty if the agent or the
+    /// replica is of an earlier release.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub line_times_unix_ms: Vec<u64>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

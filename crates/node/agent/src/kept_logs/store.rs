@@ -1,9 +1,11 @@
 //! Stores the kept logs of ended pods as files, within a budget of disk space.
 //!
-//! Each pod has a file `UID.jsonl` with two lines. The first line describes the pod, and the second
-//! line is an array of its logs. Only the first line of each file is held in memory. Files are not
+//! Each pod has a file `UID.jsonl` with three lines. The first line describes the pod, the second
+//! is an array of its logs, and the third has the times of their lines. The files of earlier
+//! releases lack the third line. Only the first line of each file is held in memory. Files are not
 //! synced to disk. A file that was damaged by a power failure is removed.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufRead as _, BufReader, Write as _};
@@ -19,10 +21,8 @@ const NAMESPACE_SHARE_BYTES: u64 = 16 << 20;
 /// Every file counts as at least this large against the budget. This limits the number of files,
 /// and therefore also the memory that `Store::entries` uses.
 const MIN_FILE_BYTES: u64 = 32 << 10;
-const DAY_MS: u64 = 24 * 3_600_000;
-/// How long the logs of a failed pod are kept after the pod has ended.
-const FAILED_TTL_MS: u64 = 7 * DAY_MS;
-const OTHER_TTL_MS: u64 = DAY_MS;
+/// How long the logs of a pod are kept after the pod has ended.
+const TTL_MS: u64 = 7 * 24 * 3_600_000;
 
 struct Entry {
     /// The description of the pod, without the logs of its containers.
@@ -79,7 +79,14 @@ impl Store {
 
     pub(super) fn add(&mut self, mut pod: KeptPod) -> io::Result<()> {
         let logs = Vec::from_iter(pod.runs.iter_mut().map(|run| run.log.take()));
-        let text = format!("{}\n{}\n", serde_json::to_string(&pod)?, serde_json::to_string(&logs)?);
+        let times = pod.runs.iter_mut().map(|run| std::mem::take(&mut run.line_times_unix_ms));
+        let times = Vec::from_iter(times);
+        let text = format!(
+            "{}\n{}\n{}\n",
+            serde_json::to_string(&pod)?,
+            serde_json::to_string(&logs)?,
+            serde_json::to_string(&times)?
+        );
         DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
         let path = self.path(&pod.uid);
         let temporary = self.dir.join("new");
@@ -104,14 +111,22 @@ impl Store {
             return Ok(list);
         };
         let text = fs::read(self.path(&pod.uid))?;
-        let second_line = text.split(|byte| *byte == b'\n').nth(1).unwrap_or_default();
-        let Ok(logs) = serde_json::from_slice::<Vec<Option<String>>>(second_line) else {
+        let mut lines = text.split(|byte| *byte == b'\n').skip(1);
+        let logs = serde_json::from_slice::<Vec<Option<String>>>(lines.next().unwrap_or_default());
+        let times = match lines.next().unwrap_or_default() {
+            [] => Ok(Vec::new()),
+            line => serde_json::from_slice::<Vec<Vec<u64>>>(line),
+        };
+        let (Ok(logs), Ok(times)) = (logs, times) else {
             tracing::warn!(pod = pod.uid, "removing the damaged file of a pod's kept logs");
             self.remove(&pod.uid);
             return Ok(KeptLogList::default());
         };
         for (run, log) in pod.runs.iter_mut().zip(logs) {
             run.log = log;
+        }
+        for (run, times) in pod.runs.iter_mut().zip(times) {
+            run.line_times_unix_ms = times;
         }
         Ok(list)
     }
@@ -131,7 +146,8 @@ impl Store {
 
     /// The uid of the pod whose logs should be removed next, or `None` if the store is within its
     /// budget. The pod is taken from the namespace that uses the most space, so no namespace can
-    /// displace the logs of a namespace that uses less.
+    /// displace the logs of a namespace that uses less. The same goes for the workloads of that
+    /// namespace, so that a frequent CronJob does not displace the earlier pods of a Deployment.
     fn next_to_remove(&self) -> Option<String> {
         let mut used: BTreeMap<&str, u64> = BTreeMap::new();
         for entry in self.entries.values() {
@@ -142,9 +158,15 @@ impl Store {
         if most_bytes <= NAMESPACE_SHARE_BYTES && total_bytes <= NODE_BUDGET_BYTES {
             return None;
         }
-        let pods = self.entries.values().map(|entry| &entry.pod);
-        let pods = pods.filter(|pod| pod.namespace_uid == namespace_uid);
-        Some(pods.min_by_key(|pod| (pod.has_failed, pod.ended_unix_ms))?.uid.clone())
+        let own = || self.entries.values().filter(|it| it.pod.namespace_uid == namespace_uid);
+        let mut by_workload: BTreeMap<Option<&String>, u64> = BTreeMap::new();
+        for entry in own() {
+            *by_workload.entry(entry.pod.workloads.last()).or_default() += entry.size_bytes;
+        }
+        let rank = |pod: &&KeptPod| {
+            (pod.has_failed, Reverse(by_workload[&pod.workloads.last()]), pod.ended_unix_ms)
+        };
+        Some(own().map(|entry| &entry.pod).min_by_key(rank)?.uid.clone())
     }
 
     fn remove(&mut self, uid: &str) {
@@ -154,8 +176,7 @@ impl Store {
 }
 
 fn is_expired(pod: &KeptPod, now_ms: u64) -> bool {
-    let ttl_ms = if pod.has_failed { FAILED_TTL_MS } else { OTHER_TTL_MS };
-    now_ms.saturating_sub(pod.ended_unix_ms) >= ttl_ms
+    now_ms.saturating_sub(pod.ended_unix_ms) >= TTL_MS
 }
 
 fn remove_file(path: &Path) {
@@ -181,7 +202,11 @@ mod tests {
             namespace_uid: namespace.into(),
             has_failed,
             ended_unix_ms,
-            runs: vec![Run { log: Some(format!("log of\n{uid}")), ..Run::default() }],
+            runs: vec![Run {
+                log: Some(format!("log of\n{uid}")),
+                line_times_unix_ms: vec![1, 2],
+                ..Run::default()
+            }],
             ..KeptPod::default()
         }
     }
@@ -222,18 +247,40 @@ mod tests {
     }
 
     #[test]
-    fn failed_pods_expire_later() {
+    fn file_of_an_earlier_release_has_no_times() {
+        let dir = TempDir::new();
+        let file = r#"{"uid":"a","namespaceUid":"red","runs":[{}]}"#.to_owned() + "\n[\"text\"]\n";
+        fs::write(dir.join("a.jsonl"), file).unwrap();
+        let runs = listed(&mut Store::open(dir.clone()), "red", Some("a")).remove(0).runs;
+        assert_eq!(runs, [Run { log: Some("text".into()), ..Run::default() }]);
+    }
+
+    #[test]
+    fn logs_expire() {
         let dir = TempDir::new();
         let mut store = Store::open(dir.clone());
-        store.add(pod("red", "failed", true, 0)).unwrap();
+        store.add(pod("red", "later", true, 1)).unwrap();
         store.add(pod("red", "fine", false, 0)).unwrap();
         assert!(!store.wants(&pod("red", "fine", false, 0), 0));
         assert!(store.wants(&pod("red", "fine", false, 1), 1));
-        store.expire(OTHER_TTL_MS);
-        assert_eq!(Vec::from_iter(files::list(&dir)), [store.path("failed")]);
-        store.expire(FAILED_TTL_MS);
+        store.expire(TTL_MS);
+        assert_eq!(Vec::from_iter(files::list(&dir)), [store.path("later")]);
+        store.expire(TTL_MS + 1);
         assert_eq!(files::list(&dir).count(), 0);
-        assert!(!store.wants(&pod("red", "failed", true, 0), FAILED_TTL_MS));
+        assert!(!store.wants(&pod("red", "later", true, 1), TTL_MS + 1));
+    }
+
+    #[test]
+    fn frequent_runs_do_not_displace_the_pods_of_another_workload() {
+        let dir = TempDir::new();
+        let mut store = Store::open(dir.clone());
+        for at in 0..10 {
+            let workload = if at == 0 { "Deployment/web" } else { "CronJob/tick" };
+            let pod = pod("red", &at.to_string(), false, at);
+            add_large(&mut store, KeptPod { workloads: vec![workload.into()], ..pod });
+        }
+        let uids = Vec::from_iter(listed(&mut store, "red", None).into_iter().map(|it| it.uid));
+        assert_eq!(uids, ["9", "8", "7", "0"]);
     }
 
     #[test]

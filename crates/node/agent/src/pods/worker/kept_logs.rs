@@ -20,8 +20,9 @@ use super::Worker;
 use super::pod_containers::ContainerExt as _;
 use crate::kept_logs::KeptLogs;
 
-const RUN_LINES: i64 = 500;
-const RUN_BYTES: usize = 64 << 10;
+const RUN_LINES: i64 = 2000;
+/// The limits in bytes include the timestamp of each line.
+const RUN_BYTES: usize = 192 << 10;
 const POD_BYTES: usize = 256 << 10;
 const POD_RUNS: usize = 16;
 /// How long reading all logs of a pod may delay the pod's removal.
@@ -78,7 +79,9 @@ impl Worker {
             match timeout_at(deadline, read).await.unwrap_or_else(|error| Err(error.into())) {
                 Ok(log) => {
                     left_bytes = left_bytes.saturating_sub(log.len());
-                    run.log = Some(log);
+                    let (text, times) = split_timestamps(&log);
+                    run.log = Some(text);
+                    run.line_times_unix_ms = times;
                 }
                 Err(error) => {
                     tracing::warn!(%error, container = id, "failed to read a container's log, so the log is not kept");
@@ -130,7 +133,7 @@ impl Worker {
             has_failed: code != 0 && !self.is_harmless_exit(found),
             // A container that could not be started may have no finish time.
             finished_unix_ms: finished_ms.max(found.created_ms),
-            log: None,
+            ..Run::default()
         })
     }
 
@@ -151,9 +154,10 @@ impl Worker {
     }
 }
 
-/// The last lines of a container's log, in at most `max_bytes`.
+/// The last lines of a container's log with their timestamps, in at most `max_bytes`.
 async fn read_end(runtime: &dyn Runtime, id: &str, max_bytes: usize) -> io::Result<String> {
-    let options = LogOptions { tail_lines: Some(RUN_LINES), ..LogOptions::default() };
+    let options =
+        LogOptions { tail_lines: Some(RUN_LINES), timestamps: true, ..LogOptions::default() };
     let mut chunks = runtime.logs(id, &options).await.map_err(io::Error::other)?;
     let mut end = Vec::new();
     while let Some(chunk) = chunks.next().await {
@@ -163,6 +167,21 @@ async fn read_end(runtime: &dyn Runtime, id: &str, max_bytes: usize) -> io::Resu
         end.drain(..end.len().saturating_sub(max_bytes + 1));
     }
     Ok(last_lines(&String::from_utf8_lossy(&end), max_bytes).to_owned())
+}
+
+/// Separates a log into its text and the time of each line. The time is 0 for a line whose start
+/// was cut off.
+fn split_timestamps(log: &str) -> (String, Vec<u64>) {
+    let mut text = String::new();
+    let mut times = Vec::new();
+    for line in log.split_inclusive('\n') {
+        let parts =
+            line.split_once(' ').and_then(|(stamp, rest)| Some((time::parse(stamp)?, rest)));
+        let (unix_ms, rest) = parts.unwrap_or((0, line));
+        text.push_str(rest);
+        times.push(unix_ms);
+    }
+    (text, times)
 }
 
 /// The last whole lines that fit into `max_bytes`. If even the last line does not fit, returns the
@@ -179,6 +198,12 @@ fn last_lines(text: &str, max_bytes: usize) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_line_keeps_its_time_apart_from_its_text() {
+        let log = "cut off\n1970-01-01T00:00:01.500000000Z a b\n1970-01-01T00:00:02Z \n";
+        assert_eq!(split_timestamps(log), ("cut off\na b\n\n".to_owned(), vec![0, 1500, 2000]));
+    }
 
     #[test]
     fn long_log_is_cut_at_a_line_or_else_at_a_character() {
