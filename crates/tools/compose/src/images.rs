@@ -290,7 +290,10 @@ async fn choose(
             is_uploaded: stored.is_some_and(|it| deployed::is_uploaded(it, &container.name, name)),
             is_pulled_by_nodes: !is_built && is_pulled_by_nodes(service, name, provider, args),
             needs_upload: match args.pull {
-                Some(PullPolicy::Always) => is_pulled && !provider.may_copy().await?,
+                Some(PullPolicy::Always) => {
+                    let is_other_variant = image.as_ref().is_some_and(|it| it.is_other_variant);
+                    is_pulled && (is_other_variant || !provider.may_copy().await?)
+                }
                 Some(PullPolicy::Never) => current != Some(name),
                 _ => false,
             },

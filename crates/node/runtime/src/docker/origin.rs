@@ -8,7 +8,7 @@
 //!   engines record the origin in the image's `identity` field. Without that field, an image counts
 //!   as pulled if its index lists platforms that were never downloaded.
 
-use bollard::models::ImageInspect;
+use bollard::models::{ImageInspect, ImageManifestSummary};
 use bollard::query_parameters::ListImagesOptions;
 
 use super::{CALL_TIMEOUT, Docker, convert, with_tag};
@@ -31,6 +31,34 @@ pub struct NamedImage {
     /// Whether the image is known to have been pulled from, or pushed to, the registry that is part
     /// of the requested name.
     pub is_from_registry: bool,
+    /// The architectures for which the engine has a Linux variant of the image. Only the containerd
+    /// image store can have several variants. The list is empty for other stores.
+    pub variants: Vec<String>,
+    /// Whether [`Self::for_nodes`] has chosen another variant than the engine's default. `layers`
+    /// and `size_bytes` are then unknown.
+    pub is_other_variant: bool,
+}
+
+impl NamedImage {
+    /// Chooses the variant for nodes of these architectures. The engine's default variant stays if
+    /// a node can run it, or if no other variant fits.
+    #[must_use]
+    pub fn for_nodes(self, architectures: &[String]) -> Self {
+        if self.os == "linux" && architectures.contains(&self.architecture) {
+            return self;
+        }
+        let Some(architecture) = architectures.iter().find(|it| self.variants.contains(it)) else {
+            return self;
+        };
+        Self {
+            os: "linux".to_owned(),
+            architecture: architecture.clone(),
+            layers: Vec::new(),
+            size_bytes: 0,
+            is_other_variant: true,
+            ..self
+        }
+    }
 }
 
 impl Docker {
@@ -44,10 +72,9 @@ impl Docker {
         };
         let name = Name::parse(reference);
         let is_config_id = !convert::has_containerd_store(&client.info().await?);
-        let is_from_registry = match recorded_origin(&name, &found, is_config_id) {
-            Some(is_from_registry) => is_from_registry,
-            None => self.lacks_platforms(&name).await?,
-        };
+        let manifests = if is_config_id { None } else { self.manifests(&name, &found).await? };
+        let is_from_registry = recorded_origin(&name, &found, is_config_id)
+            .unwrap_or_else(|| lacks_platforms(manifests.as_deref()));
         Ok(Some(NamedImage {
             id: found.id.unwrap_or_default(),
             is_config_id,
@@ -57,21 +84,43 @@ impl Docker {
             layers: found.root_fs.and_then(|it| it.layers).unwrap_or_default(),
             size_bytes: found.size.unwrap_or(0).max(0) as u64,
             is_from_registry,
+            variants: manifests.into_iter().flatten().filter_map(linux_architecture).collect(),
+            is_other_variant: false,
         }))
     }
 
-    /// Whether an image's index lists platforms that the engine does not have. That indicates a
-    /// pull, because a build produces every manifest of its index. Engines before API 1.47 list no
-    /// manifests. For those engines, this returns true.
-    async fn lacks_platforms(&self, name: &Name<'_>) -> Result<bool> {
+    /// The manifests in an image's index. Engines before API 1.47 do not list them.
+    async fn manifests(
+        &self,
+        name: &Name<'_>,
+        image: &ImageInspect,
+    ) -> Result<Option<Vec<ImageManifestSummary>>> {
         let options = ListImagesOptions {
             filters: Some([("reference".to_owned(), vec![name.familiar()])].into()),
             manifests: true,
             ..ListImagesOptions::default()
         };
         let listed = self.client(CALL_TIMEOUT).await?.list_images(Some(options)).await?;
-        let manifests = listed.into_iter().next().and_then(|it| it.manifests);
-        Ok(manifests.is_none_or(|all| all.iter().any(|it| !it.available)))
+        Ok(listed
+            .into_iter()
+            .find(|it| Some(&it.id) == image.id.as_ref())
+            .and_then(|it| it.manifests))
+    }
+}
+
+/// Whether an image's index lists platforms that the engine does not have. That indicates a pull,
+/// because a build produces every manifest of its index. Returns true if the manifests are unknown.
+fn lacks_platforms(manifests: Option<&[ImageManifestSummary]>) -> bool {
+    manifests.is_none_or(|all| all.iter().any(|it| !it.available))
+}
+
+/// The architecture of a manifest, if it is a Linux image whose content the engine has.
+fn linux_architecture(manifest: ImageManifestSummary) -> Option<String> {
+    let platform = manifest.image_data?.platform;
+    if manifest.available && platform.os.as_deref() == Some("linux") {
+        platform.architecture
+    } else {
+        None
     }
 }
 
@@ -101,6 +150,28 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+
+    #[test]
+    fn variant_for_the_nodes_is_chosen_unless_they_can_run_the_default() {
+        let image = NamedImage {
+            os: "linux".into(),
+            architecture: "arm64".into(),
+            variants: vec!["amd64".into(), "arm64".into()],
+            ..NamedImage::default()
+        };
+        for (nodes, expected) in [
+            (&["amd64"][..], "amd64"),
+            (&["riscv64", "amd64"], "amd64"),
+            (&["amd64", "arm64"], "arm64"),
+            (&["riscv64"], "arm64"),
+            (&[], "arm64"),
+        ] {
+            let nodes = Vec::from_iter(nodes.iter().map(|it| (*it).to_owned()));
+            let chosen = image.clone().for_nodes(&nodes);
+            assert_eq!(chosen.architecture, expected, "{nodes:?}");
+            assert_eq!(chosen.is_other_variant, expected == "amd64", "{nodes:?}");
+        }
+    }
 
     fn origin(name: &str, image: Value, is_classic_store: bool) -> Option<bool> {
         let image = serde_json::from_value(image).unwrap();

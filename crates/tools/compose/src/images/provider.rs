@@ -81,12 +81,15 @@ impl<'a> Provider<'a> {
         self.engine.as_ref().map_err(|error| anyhow!("{error:#}"))
     }
 
-    /// The local image with this name. There is none without an engine.
+    /// The local image with this name, in the variant that suits the nodes. There is none without
+    /// an engine.
     pub async fn find(&self, name: &str) -> Result<Option<NamedImage>> {
         match &self.engine {
             Ok(engine) if is_local_name(name) => {
                 let found = engine.named_image(name).await;
-                found.with_context(|| format!("failed to look up {name} in the Docker Engine"))
+                let failed = || format!("failed to look up {name} in the Docker Engine");
+                let Some(image) = found.with_context(failed)? else { return Ok(None) };
+                Ok(Some(image.for_nodes(self.architectures().await?)))
             }
             _ => Ok(None),
         }
@@ -203,6 +206,13 @@ impl<'a> Provider<'a> {
             );
             return Ok(());
         };
+        // Docker's classic store only loads the default variant from such an archive.
+        ensure!(
+            !self.find(name).await?.is_some_and(|it| it.is_other_variant),
+            "cannot copy {name} to the nodes under its name, because the image has several \
+             platforms, and the nodes might load the wrong one. Use `kontiki compose up --pull \
+             always` to upload it, or keep only the nodes' platform in your Docker Engine."
+        );
         let nodes: Vec<String> = nodes.iter().map(|it| typed::name_of(it).to_owned()).collect();
         copy::to_nodes(self.api, &nodes, name).await
     }

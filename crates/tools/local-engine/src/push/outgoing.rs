@@ -89,6 +89,10 @@ fn config_id(image: &NamedImage) -> Option<String> {
     if image.is_config_id {
         return image.id.strip_prefix("sha256:").map(str::to_owned);
     }
+    // The tags below belong to the engine's default variant.
+    if image.is_other_variant {
+        return None;
+    }
     // A node of the cluster may use the same Docker Engine. If the image was pushed before, that
     // node has given it a tag that contains the digest.
     let of_nodes = image.tags.iter().filter(|it| it.split('/').next() == Some(HOST));
@@ -140,6 +144,7 @@ mod tests {
         let tag = format!("{HOST}/cluster/node/default/shop:{}", "b".repeat(64));
         let tagged = NamedImage { tags: vec!["web:1".into(), tag], ..image };
         assert_eq!(Outgoing::from_engine(&engine, &tagged).await.unwrap().id, "b".repeat(64));
+        assert_eq!(config_id(&NamedImage { is_other_variant: true, ..tagged }), None);
     }
 
     #[tokio::test]

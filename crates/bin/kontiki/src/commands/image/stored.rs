@@ -47,7 +47,7 @@ pub async fn push(args: PushArgs) -> Result<()> {
             )
         })?;
         let image = engine.named_image(&source).await?.with_context(neither)?;
-        Outgoing::from_engine(&engine, &image).await?
+        Outgoing::from_engine(&engine, &image.for_nodes(&list.architectures)).await?
     };
     let description = outgoing.description();
     store::check_platform(
