@@ -69,6 +69,7 @@ pub fn declared_reasons() -> Vec<&'static Reason> {
         sites::routes::REASONS,
         sites::endpoints::REASONS,
         sites::proxies::REASONS,
+        sites::spread::REASONS,
         sites::https::REASONS,
     ]
     .concat()

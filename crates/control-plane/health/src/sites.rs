@@ -7,6 +7,7 @@ pub(crate) mod https;
 mod objects;
 pub(crate) mod proxies;
 pub(crate) mod routes;
+pub(crate) mod spread;
 #[cfg(test)]
 mod tests;
 
@@ -18,6 +19,7 @@ use crate::Input;
 pub(crate) fn check(input: &Input<'_>, report: &mut Report) {
     let sites = Sites::read(input.snapshot);
     routes::check(input.snapshot, &sites, report);
+    report.findings.extend(spread::findings(input.snapshot, &sites));
     https::check(input, &sites, report);
     if !sites.ingresses.is_empty() || !sites.routes.is_empty() {
         report.findings.extend(proxies::findings(input));

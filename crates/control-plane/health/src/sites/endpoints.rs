@@ -49,7 +49,7 @@ reasons! {
     }
 }
 
-const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
+pub(super) const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 /// The maximum number of pods that are examined for one Service.
 const MAX_EXAMINED_PODS: usize = 16;
 const WORKLOADS: [(&ResourceId, &str); 5] = [

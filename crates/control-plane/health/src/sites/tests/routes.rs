@@ -1,5 +1,6 @@
 //! Tests of the check `routes`.
 
+use kontiki_apimachinery::volumes::{LOCAL_PATH, NODE_ATTRIBUTE};
 use kontiki_findings::{ObjectRef, Severity};
 
 use super::*;
@@ -186,4 +187,44 @@ fn unknown_class_is_reported_to_each_namespace() {
         check(sites),
         ["dev", "shop"].map(|it| format!("ingress/{it}/site RouteNotAccepted Error"))
     );
+}
+
+#[test]
+fn claim_that_ties_all_replicas_to_one_node_is_reported_once() {
+    let check = |nodes: &[&str], pods_on: &[&str], volume: Value| {
+        let mut objects = vec![site(), ingress("shop/other", "other.test"), web()];
+        objects.extend(nodes.iter().map(|name| crate::testing::node(name, "True", 600)));
+        let claim = json!({"spec": {"volumeName": "pv"}});
+        objects.push(object("v1", "PersistentVolumeClaim", "shop/data", claim));
+        objects.push(object("v1", "PersistentVolume", "pv", json!({"spec": volume})));
+        let mut endpoints = Vec::new();
+        for (idx, node) in pods_on.iter().enumerate() {
+            let name = format!("web-{idx}");
+            let volume = json!({"name": "v", "persistentVolumeClaim": {"claimName": "data"}});
+            let spec = json!({"containers": [], "volumes": [volume]});
+            objects.push(object("v1", "Pod", &format!("shop/{name}"), json!({"spec": spec})));
+            endpoints.push(json!({"nodeName": node, "targetRef": {"name": name}}));
+        }
+        let mut slice = slice("shop", true);
+        slice["endpoints"] = json!(endpoints);
+        objects.push(slice);
+        run(Check::ROUTES, objects, Vec::new())
+    };
+    let local = || {
+        let attributes = json!({NODE_ATTRIBUTE: "a"});
+        json!({"csi": {"driver": LOCAL_PATH, "volumeHandle": "pv", "volumeAttributes": attributes}})
+    };
+    let found = check(&["a", "b"], &["a", "a"], local());
+    let [finding] = &found[..] else { panic!("{found:?}") };
+    assert_eq!(finding.object.name, "data");
+    assert!(finding.cause.starts_with("All 2 replicas behind Service shop/web run on the node a"));
+    assert!(finding.remedy.text.contains("kontiki volume convert shop/data"));
+    for (nodes, pods_on, volume) in [
+        (&["a"][..], &["a", "a"][..], local()),
+        (&["a", "b"], &["a"], local()),
+        (&["a", "b"], &["a", "b"], local()),
+        (&["a", "b"], &["a", "a"], json!({"nfs": {"server": "files", "path": "/"}})),
+    ] {
+        assert_eq!(lines(&check(nodes, pods_on, volume)), [""; 0], "{nodes:?} {pods_on:?}");
+    }
 }
