@@ -99,3 +99,64 @@ networks: {{back: {{internal: true}}}}"
     compose(&["down"]);
     assert_eq!(ingresses().await.trim(), "ingress.networking.k8s.io/admin");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn maintenance_tasks_and_logs_outlast_a_release() {
+    load_busybox();
+    let cluster = LocalCluster::up(1, 1);
+    let file = cluster.scratch().join("compose.yaml");
+    let compose = |words: &[&str]| {
+        cluster.run_ok(&[&["compose", "-f", file.to_str().unwrap(), "-p", "shop"], words].concat())
+    };
+    let release = |version: u32| {
+        let web = web_server(&format!("version {version}; echo started {version}; echo"));
+        let text = format!(
+            "services:
+  web:
+    {web}
+    x-domain: {{name: shop.example.com, redirect_from: www.example.com}}
+    deploy: {{update_config: {{order: stop-first}}}}
+  tick:
+    image: {IMAGE}
+    command: [/bin/busybox, echo, tick]
+    x-schedule: '@every 3s'
+    stop_grace_period: 0s"
+        );
+        std::fs::write(&file, text).unwrap();
+        compose(&["up"])
+    };
+    let output = release(1);
+    let (http, https) = cluster.settings().ingress_ports;
+    let origin = format!("https://shop.example.com.localhost:{https}");
+    assert!(output.ends_with(&format!("redirects to {origin}/\n")), "{output}");
+    let proxy = SocketAddr::from((kontiki_config::primary_address(), http));
+    eventually("the redirect keeps the path and the query", || async {
+        let response = get(proxy, "/a?b HTTP/1.1\r\nHost: www.example.com.localhost").await;
+        response.filter(|it| it.contains(&format!(": {origin}/a?b\r\n")))
+    })
+    .await;
+    eventually("the task has run", || async {
+        compose(&["ps", "tick"]).contains("last run succeeded").then_some(())
+    })
+    .await;
+    compose(&["stop", "tick"]);
+    assert!(compose(&["ps", "-a", "tick"]).contains("(UTC), stopped"));
+
+    compose(&["maintenance", "on"]);
+    let output = release(2);
+    assert!(output.contains("web still shows its maintenance page"), "{output}");
+    assert!(compose(&["ps", "tick"]).contains("next run in"));
+    assert!(compose(&["maintenance", "off"]).starts_with("web: maintenance is off"));
+
+    let logs = |flags: &[&str]| compose(&[&["logs", "--no-log-prefix", "web"], flags].concat());
+    let both = "version 1\nstarted 1\nversion 2\nstarted 2\n";
+    eventually("the first container is gone", || async {
+        (logs(&["--current"]) == "version 2\nstarted 2\n" && logs(&[]) == both).then_some(())
+    })
+    .await;
+    assert_eq!(logs(&["--tail", "3"]), "started 1\nversion 2\nstarted 2\n");
+    assert_eq!(logs(&["--since", "1h"]), both);
+    assert_eq!(logs(&["--since", "2100-01-01T00:00:00Z"]), "");
+    compose(&["down"]);
+    assert_eq!(cluster.kubectl().run(&["get", "cronjobs,jobs", "-o", "name"]).await.unwrap(), "");
+}

@@ -1,5 +1,5 @@
-//! Converts the keys `deploy`, `restart` and `scale`. They decide whether a service becomes a
-//! Deployment, a DaemonSet or a Job.
+//! Converts the keys `deploy`, `restart` and `scale`. Together with `x-schedule`, they decide
+//! whether a service becomes a Deployment, a DaemonSet, a Job or a CronJob.
 
 mod update;
 
@@ -21,6 +21,7 @@ use self::update::{Order, Rolling};
 use crate::fields::{Labels, non_empty, selector};
 use crate::mapping::Mapping;
 use crate::pod::Pod;
+use crate::schedule::{self, Schedule};
 use crate::workload::{Kind, Workload};
 
 /// The default of a Deployment's `progressDeadlineSeconds`.
@@ -56,6 +57,7 @@ pub struct Deploy {
     is_global: bool,
     /// Whether the service is expected to run to completion.
     is_task: bool,
+    schedule: Option<Schedule>,
     update: Option<update::Config>,
     /// Set by [`Self::plan_updates`].
     rolling: Option<Rolling>,
@@ -74,7 +76,17 @@ impl Deploy {
             deploy.note("mode", "the job runs on one node, not on each node");
         }
         let asked = restart(service, deploy)?;
+        let schedule = Schedule::take(service)?;
         let restart = match asked {
+            Some(Restart::Always) if schedule.is_some() => {
+                service.note(
+                    "restart",
+                    "a scheduled task is not restarted when it exits. Set `restart: \"no\"`, or \
+                     `on-failure:3` to retry a failed run.",
+                );
+                Restart::Never
+            }
+            None if schedule.is_some() => Restart::Never,
             None if is_awaited => Restart::Never,
             None | Some(Restart::Always) if mode.ends_with("-job") => Restart::OnFailure(None),
             _ => asked.unwrap_or(Restart::Always),
@@ -86,13 +98,25 @@ impl Deploy {
             other => other,
         };
         let is_global = mode == "global";
+        let replicas = count(deploy, "replicas")?.or(count(service, "scale")?).unwrap_or(1);
+        if schedule.is_some() {
+            let place = service.path(schedule::KEY);
+            ensure!(
+                !is_global,
+                "{place}: a scheduled task cannot run on every node. Remove `deploy.mode`."
+            );
+            if replicas == 0 {
+                service.note(schedule::KEY, "the task never runs, because it is scaled to zero");
+            }
+        }
         deploy.skip(&["labels", "endpoint_mode"]);
         Ok(Self {
             restart: if is_global { Restart::Always } else { restart },
             lifecycle: effective.into(),
-            replicas: count(deploy, "replicas")?.or(count(service, "scale")?).unwrap_or(1),
+            replicas,
             is_global,
-            is_task: is_awaited || mode.ends_with("-job"),
+            is_task: is_awaited || mode.ends_with("-job") || schedule.is_some(),
+            schedule,
             update: update::Config::take(deploy)?,
             rolling: None,
             affinity: placement(deploy)?,
@@ -219,7 +243,10 @@ impl Deploy {
                     template,
                     ..Default::default()
                 };
-                Kind::Job(spec, Default::default())
+                match self.schedule {
+                    Some(schedule) => Kind::CronJob(schedule.into_spec(spec), Default::default()),
+                    None => Kind::Job(spec, Default::default()),
+                }
             }
         };
         Workload { metadata, kind }

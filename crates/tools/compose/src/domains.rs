@@ -1,7 +1,8 @@
 //! Implements the key `x-domain`, which serves a service over HTTPS under a host name.
 //!
 //! 1. `routes` parses the key.
-//! 2. `objects` builds a Service, an Ingress and a PodDisruptionBudget.
+//! 2. `objects` builds a Service, an Ingress and a PodDisruptionBudget, and further Ingresses for
+//!    the names that redirect. `maintenance` adds the maintenance page.
 //! 3. `site` adapts these objects to the cluster, and checks that the cluster can serve them.
 //! 4. After the project has been applied, `check` waits until each URL answers.
 //!
@@ -10,20 +11,24 @@
 //! earlier releases would send requests to those pods.
 
 mod check;
+pub mod maintenance;
 mod network;
 mod objects;
 mod routes;
 mod site;
 #[cfg(test)]
 mod tests;
+mod volumes;
 
 use anyhow::{Result, bail};
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kontiki_client::typed::Decode as _;
+use kontiki_routes::HTTPS_PORT;
 use serde_json::Value;
 
 pub use self::check::report;
+use self::maintenance::Page;
 pub use self::routes::{KEY, Route, refuse, take};
 pub use self::site::{is_local_cluster, prepare};
 use crate::deploy::Deploy;
@@ -35,9 +40,11 @@ use crate::pod::Pod;
 const SUFFIX: &str = "-domain";
 
 /// The host names and paths under which one service is served.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Domain {
+    /// The first route leads to the pods.
     routes: Vec<Route>,
+    page: Option<Page>,
     /// The metadata of the domain's Ingress, Service and PodDisruptionBudget.
     metadata: ObjectMeta,
     /// Selects the service's pods.
@@ -45,6 +52,8 @@ pub struct Domain {
     drain: Drain,
     /// `None` until [`prepare`] has adapted the domain to a cluster.
     site: Option<Site>,
+    /// The port at which a local cluster serves HTTPS. It is not 443 if that port was taken.
+    local_port: u16,
 }
 
 /// How a service keeps answering while a node is drained.
@@ -77,6 +86,7 @@ impl Domain {
     /// the name of the service's workload, and `labels` select its pods.
     pub fn new(
         routes: Vec<Route>,
+        page: Option<Page>,
         names: &Names<'_>,
         (workload, labels): (&str, &Labels),
         deploy: &Deploy,
@@ -115,7 +125,15 @@ impl Domain {
             }
             objects::delay_stop(&mut pod.spec, objects::STOP_DELAY_SECONDS);
         }
-        Self { routes, metadata, labels: labels.clone(), drain, site: None }
+        Self {
+            routes,
+            page,
+            metadata,
+            labels: labels.clone(),
+            drain,
+            site: None,
+            local_port: HTTPS_PORT,
+        }
     }
 
     /// Fails if an Ingress among `objects`, which belong to other services, has the same host and

@@ -1,6 +1,9 @@
-//! Prints the output of a project's containers, each line with the name of its container.
+//! Prints the output of a project's containers, each line with the name of its container. The
+//! output of containers that no longer exist comes first.
 
-use std::collections::BTreeMap;
+mod history;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
 use std::time::Duration;
 
@@ -11,6 +14,7 @@ use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use http_body_util::BodyExt as _;
 use kontiki_apimachinery::time;
+use kontiki_base::clock::SystemClock;
 use kontiki_client::api::ApiClient;
 use kontiki_client::error::refusal;
 use kontiki_client::typed::{last_terminated, running, terminated, unix_ms, waiting};
@@ -37,12 +41,13 @@ pub struct Options {
 }
 
 /// Prints the logs of these services, or of all if none is named. Following includes containers
-/// that start later.
+/// that start later. `with_history` includes the containers that no longer exist.
 pub async fn run(
     cluster: &Cluster,
     api: &ApiClient,
     services: &[String],
     options: &Options,
+    with_history: bool,
 ) -> Result<()> {
     let mut follower = Follower::new(api, options)?;
     // This is no error, because the container may be about to start.
@@ -51,8 +56,15 @@ pub async fn run(
     {
         output::warn(&error.to_string());
     }
+    let mut replicas = cluster.replicas(services).await?;
+    // Earlier containers have no index.
+    if with_history
+        && options.index.is_none()
+        && let Err(error) = follower.print_history(cluster, services, &replicas).await
+    {
+        return if is_closed(&error) { Ok(()) } else { Err(error) };
+    }
     loop {
-        let mut replicas = cluster.replicas(services).await?;
         replicas.retain(|it| options.index.is_none_or(|index| it.index == index));
         if !options.follow {
             for stream in follower.new_streams(replicas.iter()) {
@@ -67,6 +79,7 @@ pub async fn run(
         if follower.is_closed {
             return Ok(());
         }
+        replicas = cluster.replicas(services).await?;
     }
 }
 
@@ -94,6 +107,8 @@ pub(crate) struct Follower<'a> {
     options: &'a Options,
     /// The query that limits the earlier output of the first containers. Later ones have none.
     limits: String,
+    /// The time that `--since` names, or 0.
+    since_ms: u64,
     /// The start times of the containers that have a stream, by id. A container that is restarted
     /// in place keeps its id and its log, but needs a new stream.
     seen: BTreeMap<String, Option<u64>>,
@@ -106,21 +121,81 @@ pub(crate) struct Follower<'a> {
 impl<'a> Follower<'a> {
     pub fn new(api: &'a ApiClient, options: &'a Options) -> Result<Self> {
         let mut limits = options.tail.map_or_else(String::new, |it| format!("&tailLines={it}"));
+        let mut since_ms = 0;
         if let Some(since) = &options.since {
             limits += &match time::parse(since) {
-                Some(ms) => since_time(ms),
+                Some(ms) => {
+                    since_ms = ms;
+                    since_time(ms)
+                }
                 None => {
                     let seconds = units::seconds(since).context(
                         "--since takes a duration such as 10m, or a time such as \
                          2026-01-02T15:04:05Z",
                     )?;
+                    let now_ms = SystemClock::shared().unix_ms();
+                    since_ms = now_ms.saturating_sub(seconds.unsigned_abs() * 1000);
                     format!("&sinceSeconds={}", seconds.max(1))
                 }
             };
         }
         let seen = BTreeMap::new();
         let streams = FuturesUnordered::new();
-        Ok(Self { api, options, limits, seen, width: 0, streams, is_closed: false })
+        Ok(Self { api, options, limits, since_ms, seen, width: 0, streams, is_closed: false })
+    }
+
+    /// Prints the output of the containers that no longer exist. With `--tail`, a service only gets
+    /// as many of these lines as its `current` containers lack.
+    async fn print_history(
+        &mut self,
+        cluster: &Cluster,
+        services: &[String],
+        current: &[Replica],
+    ) -> Result<()> {
+        let Options { tail, timestamps, has_prefix, .. } = *self.options;
+        if tail == Some(0) {
+            return Ok(());
+        }
+        let mut earlier = history::read(cluster, services, current, self.since_ms).await;
+        if let Some(tail) = tail {
+            for service in BTreeSet::from_iter(earlier.iter().map(|it| it.service.clone())) {
+                let mut n_lacking = usize::try_from(tail).unwrap_or(usize::MAX);
+                for replica in current.iter().filter(|it| it.service == service) {
+                    n_lacking = n_lacking.saturating_sub(self.count_lines(replica).await?);
+                }
+                history::keep_last(&mut earlier, &service, n_lacking);
+            }
+        }
+        let names = earlier.iter().map(|it| it.name.len());
+        let width = names.chain(current.iter().map(|it| it.name().len())).max().unwrap_or(0);
+        self.width = width;
+        for line in earlier {
+            let prefix =
+                if has_prefix { format!("{:<width$}  | ", line.name) } else { String::new() };
+            io::stdout()
+                .write_all(lines(&prefix, line.to_text(timestamps).as_bytes()).as_bytes())?;
+        }
+        Ok(())
+    }
+
+    /// How many lines of a container's earlier output are going to be printed.
+    async fn count_lines(&self, replica: &Replica) -> Result<usize> {
+        if latest_run(replica).is_none() {
+            return Ok(0);
+        }
+        let path = format!("{}{}", replica.path("log"), self.limits);
+        let response = self.api.forward(http::Request::get(path).body(Bytes::new())?).await?;
+        // The request that prints this log reports the refusal.
+        if !response.status().is_success() {
+            return Ok(0);
+        }
+        let mut body = response.into_body();
+        let mut n_lines = 0;
+        while let Some(frame) = body.frame().await {
+            let data = frame?.into_data().unwrap_or_default();
+            n_lines += data.iter().filter(|byte| **byte == b'\n').count();
+        }
+        Ok(n_lines)
     }
 
     /// Follows those of the current containers that are new, or have started again.

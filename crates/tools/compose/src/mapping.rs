@@ -141,6 +141,17 @@ impl<'a> Mapping<'a> {
         nested.fields.into_iter().map(entry).collect()
     }
 
+    /// Fails for any other key than these. The loader does not check the values of `x-` keys.
+    pub fn allow_only(&self, keys: &[&str]) -> Result<()> {
+        if let Some(key) = self.keys().find(|it| !keys.contains(it))
+            && let [others @ .., last] = keys
+        {
+            let others = others.join(", ");
+            bail!("{}: unknown key {key:?}: expected {others} or {last}", self.path_in_file);
+        }
+        Ok(())
+    }
+
     /// Discards keys that have no effect on a cluster.
     pub fn skip(&mut self, keys: &[&str]) {
         for key in keys {

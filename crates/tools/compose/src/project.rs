@@ -17,7 +17,7 @@ use crate::storage::binds::{self, LocalPaths, Resolver};
 use crate::storage::site::Site;
 use crate::storage::{CLAIM, NamedVolume, Storage, pins};
 use crate::workload::{RECORD, ignore_evictions};
-use crate::{isolation, mounts, networks, shared};
+use crate::{extensions, isolation, mounts, networks, schedule, shared};
 
 /// Label of the pods that have to run on one node; its value is the project's label.
 const TOGETHER: &str = "kontiki.io/compose-together";
@@ -60,10 +60,11 @@ impl Project {
     }
 
     /// Marks the named services to get new containers, or all services if `names` is empty. As with
-    /// Compose, their dependencies keep their containers.
+    /// Compose, their dependencies keep their containers. A scheduled task has none to replace.
     pub fn recreate(&mut self, names: &[String]) {
         for service in &mut self.services {
-            service.is_recreated = names.is_empty() || names.iter().any(|it| service.runs(it));
+            let is_named = names.is_empty() || names.iter().any(|it| service.runs(it));
+            service.is_recreated = is_named && !service.workload.is_scheduled();
         }
     }
 
@@ -90,6 +91,7 @@ impl Project {
 /// Converts a loaded project. `existing` describes the namespace that it is for.
 pub fn convert(loaded: Loaded, existing: &Existing, warnings: &Warnings) -> Result<Project> {
     let mut document = loaded.document;
+    extensions::check(&document, warnings);
     let mut services = document["services"].take();
     let order = start_order(&mut services, warnings)?;
     let names = Names {
@@ -132,6 +134,7 @@ pub fn convert(loaded: Loaded, existing: &Existing, warnings: &Warnings) -> Resu
         converted.push(converter.convert(name, keys(name)?, guests)?);
     }
     let mut services = ordered(converted, warnings);
+    schedule::check_services(&services)?;
     let mut shared = converter.shared;
     keep_together(&mut services, &shared.objects, &names.label);
     let policies = isolation::policies(&mut services, &internal_networks, &names, warnings);

@@ -14,16 +14,18 @@ use kontiki_io::output;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, Replica};
+use crate::cluster::{Cluster, Replica, is_named};
 use crate::fields::label;
 use crate::images::name_in_file;
 use crate::names::NAME;
 use crate::progress::is_held;
+use crate::schedule;
+use crate::workload::{Kind, Record, Workload};
 
 /// A line names at most this many ports.
 const MAX_SHOWN_PORTS: usize = 12;
 
-/// One container.
+/// One container, or the schedule of a task. A schedule has no pod.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Row {
@@ -31,7 +33,7 @@ pub struct Row {
     pub pod: String,
     image: String,
     node: String,
-    /// `pending`, `running`, `restarting`, `exited` or `removing`.
+    /// `pending`, `running`, `restarting`, `exited`, `removing` or `scheduled`.
     pub state: &'static str,
     /// The state for people, with its age, health or cause.
     status: String,
@@ -63,7 +65,32 @@ pub async fn list(cluster: &Cluster, services: &[String], all: bool) -> Result<V
         }
     };
     let replicas = cluster.replicas(services).await?;
-    Ok(replicas.iter().map(row).filter(|it| all || it.state != "exited").collect())
+    let schedules = cluster.existing.workloads.iter().flat_map(|it| schedule_rows(it, now_ms));
+    let mut rows = Vec::from_iter(schedules);
+    rows.retain(|row| services.is_empty() || services.iter().any(|it| is_named(&row.service, it)));
+    rows.extend(replicas.iter().map(row));
+    rows.retain(|it| all || it.state != "exited");
+    rows.sort_by(|left, right| left.service.cmp(&right.service));
+    Ok(rows)
+}
+
+/// A row for each service of a scheduled task. A stopped task counts as exited.
+fn schedule_rows(workload: &Workload, now_ms: u64) -> Vec<Row> {
+    let Kind::CronJob(spec, status) = &workload.kind else { return Vec::new() };
+    let mut services = Record::of(workload).services;
+    let pod = workload.template().metadata.clone().unwrap_or_default();
+    let rows = workload.containers().iter().filter_map(|container| {
+        Some(Row {
+            service: services.remove(&container.name)?,
+            pod: String::new(),
+            image: name_in_file(&pod, container),
+            node: String::new(),
+            state: if spec.suspend == Some(true) { "exited" } else { "scheduled" },
+            status: schedule::describe(spec, status, now_ms),
+            ports: Vec::new(),
+        })
+    });
+    rows.collect()
 }
 
 pub fn print(rows: &[Row]) {

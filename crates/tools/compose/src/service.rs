@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 
 use crate::build::{self, Build};
 use crate::deploy::Deploy;
+use crate::domains::maintenance::{self, Page};
 use crate::domains::{self, Domain};
 use crate::fields::{self, set_annotation, set_label};
 use crate::mapping::Mapping;
@@ -23,7 +24,7 @@ use crate::names::{EPHEMERAL, NAME, Names, PART_OF, PUBLISHED};
 use crate::pod::{Container, Pod};
 use crate::shared::Shared;
 use crate::workload::{Record, Workload};
-use crate::{container, networks, ports, security};
+use crate::{container, networks, ports, schedule, security};
 
 /// A condition of `depends_on`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -124,8 +125,14 @@ impl Converter<'_> {
         let warnings = keys.warnings;
         let domain_key = keys.path(domains::KEY);
         let note = |key: &str, text: &str| warnings.push(format!("services.{name}.{key}: {text}"));
+        // An `x-domain` may be empty on purpose, for example outside production.
+        if keys.has(maintenance::KEY) && !keys.keys().any(|it| it == domains::KEY) {
+            note(maintenance::KEY, "this key is ignored, because the service has no `x-domain`");
+        }
         let routes = domains::take(&mut keys, &ports.named)?;
+        let mut page = None;
         if !routes.is_empty() {
+            page = Page::take(&mut keys, &mut self.shared.missing)?;
             ensure!(
                 pod.is_on_host_network() || !networks.names.is_empty(),
                 "{domain_key}: no request can reach a service with `network_mode: none`"
@@ -152,6 +159,14 @@ impl Converter<'_> {
                 "this service uses the network of {name}, so give `x-domain` to that service"
             );
             domains::refuse(&keys, &reason)?;
+            for key in [schedule::KEY, maintenance::KEY] {
+                ensure!(
+                    !keys.has(key),
+                    "{}: this service runs in the pod of {name}, so the key can only be given to \
+                     that service",
+                    keys.path(key)
+                );
+            }
             keys.skip(&["network_mode", "scale", "expose"]);
             let mut deploy = keys.nested("deploy")?;
             deploy.skip(&["replicas"]);
@@ -169,7 +184,7 @@ impl Converter<'_> {
         let labels = fields::labels(&[(NAME, &names.services[name]), (PART_OF, &names.label)]);
         settings.plan_updates(&pod, !routes.is_empty(), &note);
         let domain = (!routes.is_empty()).then(|| {
-            Domain::new(routes, names, (&object_name, &labels), &settings, &mut pod, &note)
+            Domain::new(routes, page, names, (&object_name, &labels), &settings, &mut pod, &note)
         });
         if let Some(domain) = &domain {
             domain.check_unique(&self.shared.objects).context(domain_key)?;

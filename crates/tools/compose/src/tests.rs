@@ -37,6 +37,13 @@ pub fn converted(file: &str) -> (Project, Vec<String>) {
     converted_in("shop", file, Vec::new())
 }
 
+/// The error with which the conversion refuses this file.
+pub fn refusal(file: &str) -> String {
+    let loaded = command::tests::loaded(&format!("name: shop\n{file}"));
+    let existing = Existing::new("shop", "shop", Vec::new()).unwrap();
+    format!("{:#}", convert(loaded, &existing, &Warnings::default()).unwrap_err())
+}
+
 fn object_names(project: &Project) -> Vec<String> {
     project.objects().map(|it| name_of(&it).to_owned()).collect()
 }

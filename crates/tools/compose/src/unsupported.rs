@@ -43,7 +43,7 @@ const CONSEQUENCES: [(&str, &str); 30] = [
     ),
     (
         "rollback_config failure_action max_failure_ratio",
-        "a failed update stops and is not rolled back. Use `kontiki undo` to go back.",
+        "a failed update is only rolled back with `kontiki compose up --rollback-on-failure`",
     ),
     ("update_config.delay", "an update goes on as soon as the new containers are healthy"),
     ("preferences max_replicas_per_node", "the scheduler spreads the containers over the nodes"),

@@ -1,4 +1,4 @@
-//! The Deployment, DaemonSet or Job that runs a service's pods.
+//! The Deployment, DaemonSet, Job or CronJob that runs a service's pods.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,8 +7,8 @@ use k8s_openapi::api::apps::v1::{
     DaemonSet, DaemonSetSpec, DaemonSetStatus, Deployment, DeploymentSpec, DeploymentStatus,
 };
 use k8s_openapi::api::batch::v1::{
-    Job, JobSpec, JobStatus, PodFailurePolicy, PodFailurePolicyOnPodConditionsPattern,
-    PodFailurePolicyRule,
+    CronJob, CronJobSpec, CronJobStatus, Job, JobSpec, JobStatus, PodFailurePolicy,
+    PodFailurePolicyOnPodConditionsPattern, PodFailurePolicyRule,
 };
 use k8s_openapi::api::core::v1::{Container, PodSpec, PodTemplateSpec, Volume};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -66,6 +66,7 @@ pub enum Kind {
     Deployment(DeploymentSpec, DeploymentStatus),
     DaemonSet(DaemonSetSpec, DaemonSetStatus),
     Job(JobSpec, JobStatus),
+    CronJob(CronJobSpec, CronJobStatus),
 }
 
 impl Decode for Workload {
@@ -85,6 +86,11 @@ impl Decode for Workload {
                 let Job { metadata, spec, status } = Job::decode(object)?;
                 (metadata, Kind::Job(spec.unwrap_or_default(), status.unwrap_or_default()))
             }
+            "CronJob" => {
+                let CronJob { metadata, mut spec, status } = CronJob::decode(object)?;
+                spec.job_template.spec.get_or_insert_default();
+                (metadata, Kind::CronJob(spec, status.unwrap_or_default()))
+            }
             other => bail!("the server returned the kind {other:?} in place of a workload"),
         };
         Ok(Self { metadata, kind })
@@ -99,6 +105,7 @@ impl Workload {
             Kind::Deployment(spec, _) => json!(Deployment { metadata, spec, status: None }),
             Kind::DaemonSet(spec, _) => json!(DaemonSet { metadata, spec, status: None }),
             Kind::Job(spec, _) => json!(Job { metadata, spec: Some(spec), status: None }),
+            Kind::CronJob(spec, _) => json!(CronJob { metadata, spec, status: None }),
         }
     }
 
@@ -107,6 +114,7 @@ impl Workload {
             Kind::Deployment(..) => "Deployment",
             Kind::DaemonSet(..) => "DaemonSet",
             Kind::Job(..) => "Job",
+            Kind::CronJob(..) => "CronJob",
         }
     }
 
@@ -127,6 +135,10 @@ impl Workload {
             Kind::Deployment(spec, _) => &spec.template,
             Kind::DaemonSet(spec, _) => &spec.template,
             Kind::Job(spec, _) => &spec.template,
+            Kind::CronJob(spec, _) => {
+                let job = spec.job_template.spec.as_ref();
+                &job.expect("the conversion and `decode` give every CronJob a Job").template
+            }
         }
     }
 
@@ -135,6 +147,24 @@ impl Workload {
             Kind::Deployment(spec, _) => &mut spec.template,
             Kind::DaemonSet(spec, _) => &mut spec.template,
             Kind::Job(spec, _) => &mut spec.template,
+            Kind::CronJob(spec, _) => &mut spec.job_template.spec.get_or_insert_default().template,
+        }
+    }
+
+    /// The spec of a Job, or of the Jobs that a CronJob creates.
+    pub fn job_spec(&self) -> Option<&JobSpec> {
+        match &self.kind {
+            Kind::Job(spec, _) => Some(spec),
+            Kind::CronJob(spec, _) => spec.job_template.spec.as_ref(),
+            Kind::Deployment(..) | Kind::DaemonSet(..) => None,
+        }
+    }
+
+    fn job_spec_mut(&mut self) -> Option<&mut JobSpec> {
+        match &mut self.kind {
+            Kind::Job(spec, _) => Some(spec),
+            Kind::CronJob(spec, _) => spec.job_template.spec.as_mut(),
+            Kind::Deployment(..) | Kind::DaemonSet(..) => None,
         }
     }
 
@@ -194,6 +224,11 @@ impl Workload {
         matches!(self.kind, Kind::Job(..))
     }
 
+    /// Whether it is the CronJob of a scheduled task, whose pods `up` neither starts nor waits for.
+    pub fn is_scheduled(&self) -> bool {
+        matches!(self.kind, Kind::CronJob(..))
+    }
+
     /// Whether it is a Job that has completed.
     pub fn is_complete(&self) -> bool {
         self.has_job_condition("Complete")
@@ -233,7 +268,7 @@ impl Workload {
 /// controller. The controller would also count restarts by users, and would delete the pod and its
 /// log during the last retry.
 pub fn retry_in_place(workload: &mut Workload) {
-    if let Kind::Job(spec, _) = &mut workload.kind
+    if let Some(spec) = workload.job_spec_mut()
         && spec.backoff_limit.is_some_and(|limit| limit < i32::MAX)
     {
         spec.backoff_limit = Some(0);
@@ -245,7 +280,7 @@ pub fn retry_in_place(workload: &mut Workload) {
 /// Makes a Job without retries replace a pod that is evicted, as by a drain, instead of failing.
 /// The API only allows a pod failure policy if the restart policy is `Never`.
 pub fn ignore_evictions(workload: &mut Workload) {
-    if let Kind::Job(spec, _) = &mut workload.kind
+    if let Some(spec) = workload.job_spec_mut()
         && spec.template.spec.as_ref().is_some_and(|it| it.restart_policy.or_empty() == "Never")
     {
         let disrupted = PodFailurePolicyOnPodConditionsPattern {

@@ -19,12 +19,14 @@ use kontiki_base::retry::Policy;
 use kontiki_client::typed::{self, Decode as _};
 use kontiki_io::output::Progress;
 use kontiki_outbound::Trust;
+use kontiki_routes::ingress::maintenance;
 use kontiki_routes::{HTTPS_PORT, NODE_CONDITION, issuance};
 use serde_json::json;
 use tokio::time::Instant;
 
 use super::network::{Network, Reply, System};
 use super::objects::secret_name;
+use super::site::correct_local_port;
 use super::{Domain, Route, Site};
 use crate::cluster::Cluster;
 use crate::progress;
@@ -35,10 +37,11 @@ use crate::workload::Kind;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a problem must last before the user is told about it. Brief problems are normal.
 const NOTE_DELAY: Duration = Duration::from_secs(3);
-/// The bodies of the proxy's own 308 and 404 responses. They distinguish a response of the proxy
-/// from that of a pod or another server.
+/// The bodies of the proxy's own 308, 404 and 500 responses. They distinguish a response of the
+/// proxy from that of a pod or another server.
 const PROXY_REDIRECT: &str = "redirecting to the URL in the Location header";
 const PROXY_NOT_FOUND: &str = "no Ingress or route matches this host and path";
+const PROXY_NO_BACKEND: &str = "the route has no valid backend";
 
 /// Why a URL does not answer yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -89,6 +92,8 @@ pub(super) struct Status {
     pub order: Option<Obstacle>,
     /// For a local cluster, the address at which its proxy serves HTTPS, or why it does not.
     pub listener: Option<Result<SocketAddr, String>>,
+    /// Whether the maintenance page is switched on, so that no request reaches a pod.
+    pub is_under_maintenance: bool,
 }
 
 /// Waits for the services that have a domain, and prints each URL that answers. `timeout` limits
@@ -111,6 +116,8 @@ pub async fn report(cluster: &Cluster, project: &Project, timeout: Duration) -> 
         // too.
         let own = (name, &service.workload);
         progress::wait(cluster, &mut progress, own, Condition::Healthy, timeout).await?;
+        let is_local = domain.site == Some(Site::Local);
+        let routes = domain.routes.iter().filter(|it| it.is_local() == is_local);
         let results = {
             let progress = RefCell::new(&mut progress);
             let shown = RefCell::new(BTreeSet::new());
@@ -119,9 +126,7 @@ pub async fn report(cluster: &Cluster, project: &Project, timeout: Duration) -> 
                     progress.borrow_mut().note(text);
                 }
             };
-            let is_local = domain.site == Some(Site::Local);
-            let routes = domain.routes.iter().filter(|it| it.is_local() == is_local);
-            let waits = routes.map(|route| {
+            let waits = routes.clone().map(|route| {
                 wait(async move || observe(cluster, domain, route).await, timeout, &note)
             });
             join_all(waits).await
@@ -131,11 +136,23 @@ pub async fn report(cluster: &Cluster, project: &Project, timeout: Duration) -> 
         } else {
             progress.fail();
         }
-        for result in results {
+        let listener = results.iter().flatten().find_map(|(_, it)| it.listener.clone()?.ok());
+        let port = listener.map_or(domain.local_port, |it| it.port());
+        let domain = correct_local_port(cluster, domain, port).await?;
+        for (route, result) in routes.zip(results) {
             match result {
-                Ok((url, trust)) => {
-                    is_local_authority |= trust != Trust::System;
-                    lines.push(format!("{name} answers at {url}"));
+                Ok((url, status)) => {
+                    is_local_authority |= status.trust.is_some_and(|it| it != Trust::System);
+                    lines.push(match &route.redirect {
+                        Some(host) => {
+                            format!("{url} redirects to {}{}", domain.origin(host), route.path)
+                        }
+                        None if status.is_under_maintenance => format!(
+                            "{name} still shows its maintenance page at {url}. To end that, run \
+                             `kontiki compose maintenance off`."
+                        ),
+                        None => format!("{name} answers at {url}"),
+                    });
                 }
                 Err(Obstacle { stage: Stage::Dns, text }) => {
                     failures.push(text.trim_end_matches('.').to_owned());
@@ -144,7 +161,7 @@ pub async fn report(cluster: &Cluster, project: &Project, timeout: Duration) -> 
                     "{}. See `kontiki explain -n {} ingress/{}`",
                     text.trim_end_matches('.'),
                     cluster.namespace,
-                    domain.name()
+                    domain.ingress_name(route.redirect.as_deref())
                 )),
             }
         }
@@ -194,26 +211,29 @@ pub(super) async fn wait<T>(
     }
 }
 
-/// Checks a route once. Returns its URL and the CAs that verified its certificate.
+/// Checks a route once. Returns its URL, and what the cluster says about it.
 async fn observe(
     cluster: &Cluster,
     domain: &Domain,
     route: &Route,
-) -> Result<(String, Trust), Obstacle> {
+) -> Result<(String, Status), Obstacle> {
     let unread = |error| Stage::Request.with(format!("{} was not checked: {error:#}", route.name));
     let status = read_status(cluster, domain, route).await.map_err(unread)?;
     let url = try_route(&System, route, &status).await?;
-    Ok((url, status.trust.unwrap_or_default()))
+    Ok((url, status))
 }
 
 async fn read_status(cluster: &Cluster, domain: &Domain, route: &Route) -> Result<Status> {
     let objects = &cluster.objects;
     let namespace = &cluster.namespace;
-    let ingress = objects.get(&cluster.path(&json!(domain.ingress()))?).await?;
+    let own = domain.ingress_for(route.redirect.as_deref());
+    let ingress = objects.get(&cluster.path(&json!(own))?).await?;
     let ingress = Ingress::decode(&ingress.context("the Ingress was deleted")?)?;
+    let is_under_maintenance = maintenance::is_on(&ingress);
     let balancer = ingress.status.and_then(|it| it.load_balancer?.ingress).unwrap_or_default();
     let mut status = Status {
         addresses: balancer.iter().filter_map(|it| it.ip.as_ref()?.parse().ok()).collect(),
+        is_under_maintenance,
         ..Status::default()
     };
     let secret = secret_name(&route.name);
@@ -229,7 +249,7 @@ async fn read_status(cluster: &Cluster, domain: &Domain, route: &Route) -> Resul
     // to an earlier Ingress of the same name.
     let path = format!(
         "/api/v1/namespaces/{namespace}/events?fieldSelector=involvedObject.kind%3DIngress,involvedObject.name%3D{}",
-        domain.name()
+        typed::name_of(&own)
     );
     let events = objects.send("GET", &path, None).await?;
     if events.code != 403 {
@@ -285,7 +305,8 @@ pub(super) fn https_port(nodes: &[Node]) -> Result<u16, String> {
     Ok(moved.and_then(|port| port.parse().ok()).unwrap_or(HTTPS_PORT))
 }
 
-/// Returns the URL of a route if a pod answers there.
+/// Returns the URL of a route if a pod answers there, or the proxy with the expected redirect or
+/// maintenance page.
 pub(super) async fn try_route(
     network: &impl Network,
     route: &Route,
@@ -318,6 +339,18 @@ pub(super) async fn try_route(
     let port = port.map(|port| format!(":{port}")).unwrap_or_default();
     let url = format!("https://{name}{port}{path}");
     let cause = match network.get(&url, at, trust).await {
+        Ok(reply)
+            if status.is_under_maintenance && reply.status == StatusCode::SERVICE_UNAVAILABLE =>
+        {
+            return Ok(url);
+        }
+        // An agent of an earlier release lacks the maintenance page, and sends this instead.
+        Ok(reply) if status.is_under_maintenance && reply.text == PROXY_NO_BACKEND => {
+            return Ok(url);
+        }
+        Ok(reply) if route.redirect.is_some() && reply.text != PROXY_REDIRECT => {
+            format!("answers with {} instead of a redirect", reply.status)
+        }
         Ok(Reply { status, text }) if status.is_server_error() || text == PROXY_NOT_FOUND => {
             format!("answers with {status}: {text:?}")
         }

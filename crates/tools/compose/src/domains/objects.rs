@@ -1,4 +1,4 @@
-//! Builds the Service, the Ingress and the PodDisruptionBudget for a Compose service with
+//! Builds the Service, the Ingresses and the PodDisruptionBudget for a Compose service with
 //! `x-domain`. Also adjusts the service's pods, so that no request fails during an update.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,11 +14,15 @@ use k8s_openapi::api::networking::v1::{
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::field_path::OrEmpty as _;
+use kontiki_apimachinery::meta::annotation;
+use kontiki_routes::HTTPS_PORT;
 use kontiki_routes::ingress::CLASS;
 use serde_json::{Value, json};
 
+use super::routes::is_local;
 use super::{Domain, Drain};
 use crate::fields::{Labels, selector, set_annotation};
+use crate::names::unique_name;
 use crate::ports::tcp_ports;
 
 /// The kinds that [`Domain::objects`] returns. In `Project::shared`, only the objects of domains
@@ -34,6 +38,11 @@ const ANNOTATIONS: [(&str, &str); 2] = [
     ("nginx.ingress.kubernetes.io/ssl-redirect", "true"),
     ("nginx.ingress.kubernetes.io/proxy-request-buffering", "off"),
 ];
+/// The annotation that redirects all requests of an Ingress. Each target therefore needs its own
+/// Ingress.
+const REDIRECT: &str = "nginx.ingress.kubernetes.io/permanent-redirect";
+/// Unlike the default 301, the status 308 keeps the method and the body of a request.
+const REDIRECT_CODE: (&str, &str) = ("nginx.ingress.kubernetes.io/permanent-redirect-code", "308");
 
 /// The name of the TLS Secret for a host. With one Secret per host, services that share a host
 /// share its certificate, and a host that fails validation does not hold up other hosts.
@@ -44,7 +53,8 @@ pub fn secret_name(host: &str) -> String {
 impl Domain {
     /// The objects in the order in which they are applied.
     pub fn objects(&self) -> Vec<Value> {
-        let mut objects = vec![json!(self.service()), json!(self.ingress())];
+        let mut objects = vec![json!(self.service())];
+        objects.extend(self.ingresses().iter().map(|it| json!(it)));
         objects.extend((self.drain == Drain::OneAtATime).then(|| json!(self.budget())));
         objects
     }
@@ -64,9 +74,35 @@ impl Domain {
         Service { metadata: self.metadata.clone(), spec: Some(spec), status: None }
     }
 
+    /// The Ingress that leads to the pods.
     pub(super) fn ingress(&self) -> Ingress {
+        self.ingress_for(None)
+    }
+
+    /// The Ingress that leads to the pods, followed by those that redirect.
+    pub(super) fn ingresses(&self) -> Vec<Ingress> {
+        let targets = BTreeSet::from_iter(self.routes.iter().map(|it| it.redirect.as_deref()));
+        targets.into_iter().map(|it| self.ingress_for(it)).collect()
+    }
+
+    /// The name of the Ingress whose routes have this `redirect`.
+    pub(super) fn ingress_name(&self, redirect: Option<&str>) -> String {
+        let name = self.name();
+        redirect.map_or_else(|| name.to_owned(), |host| unique_name(&format!("{name}/to/{host}")))
+    }
+
+    /// The start of the URLs of one of the domain's hosts.
+    pub(super) fn origin(&self, host: &str) -> String {
+        if is_local(host) && self.local_port != HTTPS_PORT {
+            format!("https://{host}:{}", self.local_port)
+        } else {
+            format!("https://{host}")
+        }
+    }
+
+    pub(super) fn ingress_for(&self, redirect: Option<&str>) -> Ingress {
         let mut by_host: BTreeMap<&str, Vec<HTTPIngressPath>> = BTreeMap::new();
-        for route in &self.routes {
+        for route in self.routes.iter().filter(|it| it.redirect.as_deref() == redirect) {
             let port = ServiceBackendPort { number: Some(route.port.into()), name: None };
             let service = IngressServiceBackend { name: self.name().to_owned(), port: Some(port) };
             by_host.entry(&route.name).or_default().push(HTTPIngressPath {
@@ -94,6 +130,13 @@ impl Domain {
         for (key, value) in ANNOTATIONS {
             set_annotation(&mut metadata, key, value);
         }
+        metadata.name = Some(self.ingress_name(redirect));
+        if let Some(host) = redirect {
+            set_annotation(&mut metadata, REDIRECT, &format!("{}$request_uri", self.origin(host)));
+            set_annotation(&mut metadata, REDIRECT_CODE.0, REDIRECT_CODE.1);
+        } else if let Some(page) = &self.page {
+            page.annotate(&mut metadata);
+        }
         Ingress { metadata, spec: Some(spec), status: None }
     }
 
@@ -107,6 +150,10 @@ impl Domain {
         };
         PodDisruptionBudget { metadata: self.metadata.clone(), spec: Some(spec), status: None }
     }
+}
+
+pub fn is_redirect(ingress: &Ingress) -> bool {
+    annotation(&ingress.metadata, REDIRECT).is_some()
 }
 
 /// The hosts and paths of an Ingress's rules.

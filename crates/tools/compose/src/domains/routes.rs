@@ -1,5 +1,5 @@
-//! Reads and validates `x-domain`: a name, a mapping with `name`, `port` and `path`, or a list of
-//! these.
+//! Reads and validates `x-domain`: a name, a mapping with `name`, `port`, `path` and
+//! `redirect_from`, or a list of these.
 
 use std::collections::BTreeSet;
 
@@ -21,8 +21,9 @@ pub(super) const MAX_ROUTES: usize = 32;
 const MAX_NAME_BYTES: usize = 220;
 /// The limit for a path, and for a name before its conversion to ASCII.
 const MAX_TEXT_BYTES: usize = 1024;
+const FIELDS: [&str; 4] = ["name", "port", "path", "redirect_from"];
 
-/// The requests that go to one port of a service.
+/// The requests that go to one port of a service, or that are redirected to another route.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Route {
     /// In lower-case ASCII, without a final dot.
@@ -30,13 +31,19 @@ pub struct Route {
     /// A prefix of whole segments. Only the root ends with a slash.
     pub path: String,
     pub port: u16,
+    /// The host to which the requests are redirected.
+    pub redirect: Option<String>,
 }
 
 impl Route {
-    /// Whether browsers resolve the name to their own machine (RFC 6761).
     pub(super) fn is_local(&self) -> bool {
-        self.name.rsplit('.').next() == Some("localhost")
+        is_local(&self.name)
     }
+}
+
+/// Whether browsers resolve a name to their own machine (RFC 6761).
+pub(super) fn is_local(name: &str) -> bool {
+    name.rsplit('.').next() == Some("localhost")
 }
 
 /// Consumes `x-domain`. `ports` are the container's TCP ports that the file names.
@@ -63,25 +70,33 @@ fn parse_all(items: Vec<Value>, ports: &BTreeSet<u16>) -> Result<Vec<Route>> {
     ensure!(items.len() <= MAX_ROUTES, "a service can have at most {MAX_ROUTES} entries");
     let mut routes: Vec<Route> = Vec::new();
     for item in items {
-        let Some(route) = parse(item, ports)? else { continue };
-        let Route { name, path, port } = &route;
-        match routes.iter().find(|it| it.name == *name && it.path == *path) {
-            Some(same) if same.port == *port => {}
-            Some(other) => bail!("{name}{path} leads to both port {} and port {port}", other.port),
-            None => routes.push(route),
+        for route in parse(item, ports)? {
+            let Route { name, path, port, .. } = &route;
+            match routes.iter().find(|it| it.name == *name && it.path == *path) {
+                Some(same) if *same == route => {}
+                Some(other) if other.redirect.is_some() || route.redirect.is_some() => {
+                    bail!("{name}{path} is in `redirect_from`, so it cannot be listed elsewhere")
+                }
+                Some(other) => {
+                    bail!("{name}{path} leads to both port {} and port {port}", other.port)
+                }
+                None => routes.push(route),
+            }
+            ensure!(routes.len() <= MAX_ROUTES, "a service can have at most {MAX_ROUTES} names");
         }
     }
     Ok(routes)
 }
 
-/// Parses one entry. Returns `None` for an empty name, which results from an unset variable.
-fn parse(item: Value, ports: &BTreeSet<u16>) -> Result<Option<Route>> {
+/// Parses one entry into its route, followed by the routes that redirect to it. An empty name,
+/// which results from an unset variable, gives no route.
+fn parse(item: Value, ports: &BTreeSet<u16>) -> Result<Vec<Route>> {
     let fields = match item {
         Value::Object(fields) => fields,
         name => Map::from_iter([("name".to_owned(), name)]),
     };
-    if let Some(key) = fields.keys().find(|it| !["name", "port", "path"].contains(&it.as_str())) {
-        bail!("unknown key {key:?}: expected name, port or path");
+    if let Some(key) = fields.keys().find(|it| !FIELDS.contains(&it.as_str())) {
+        bail!("unknown key {key:?}: expected name, port, path or redirect_from");
     }
     ensure!(fields.contains_key("name"), "name is missing");
     let text = |key: &str| match fields.get(key).filter(|it| !it.is_null()) {
@@ -90,13 +105,28 @@ fn parse(item: Value, ports: &BTreeSet<u16>) -> Result<Option<Route>> {
     };
     let name = text("name")?;
     if name.is_empty() {
-        return Ok(None);
+        return Ok(Vec::new());
     }
-    Ok(Some(Route {
+    let target = Route {
         name: parse_name(&name)?,
         path: parse_path(&text("path")?)?,
         port: choose_port(&text("port")?, ports)?,
-    }))
+        redirect: None,
+    };
+    let others = match fields.get("redirect_from") {
+        Some(Value::Array(names)) => names.as_slice(),
+        None | Some(Value::Null) => &[],
+        Some(name) => std::slice::from_ref(name),
+    };
+    let mut routes = vec![target.clone()];
+    for other in others {
+        let other = scalar(other).context("redirect_from")?;
+        if !other.trim().is_empty() {
+            let name = parse_name(other.trim()).context("redirect_from")?;
+            routes.push(Route { name, redirect: Some(target.name.clone()), ..target.clone() });
+        }
+    }
+    Ok(routes)
 }
 
 fn parse_name(text: &str) -> Result<String> {

@@ -12,10 +12,13 @@ use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use k8s_openapi::api::networking::v1::Ingress;
 use kontiki_client::typed::{self, Decode as _};
 use kontiki_io::output;
+use kontiki_routes::HTTPS_PORT;
 use serde_json::json;
 
+use super::check::https_port;
 use super::objects::{self, KINDS, secret_name};
-use super::{Domain, Drain, KEY, Route, Site};
+use super::routes::is_local;
+use super::{Domain, Drain, KEY, Route, Site, volumes};
 use crate::cluster::Cluster;
 use crate::fields::label;
 use crate::names::kind_of;
@@ -61,7 +64,9 @@ pub async fn prepare(cluster: &Cluster, project: &mut Project) -> Result<()> {
         Site::Public
     };
     let nodes = cluster.nodes().await?.map(Node::decode_items).transpose()?;
-    let is_drained = !is_local && nodes.is_none_or(|nodes| nodes.len() > 1);
+    let is_drained = !is_local && nodes.as_ref().is_none_or(|nodes| nodes.len() > 1);
+    // If no proxy runs yet, `correct_local_port` supplies the port later.
+    let local_port = nodes.and_then(|it| https_port(&it).ok()).unwrap_or(HTTPS_PORT);
     let path = cluster.objects.resource_named("ingresses.networking.k8s.io")?;
     let list = cluster.objects.send("GET", &path.path(&cluster.namespace, ""), None).await?;
     let stored = Ingress::decode_items(&list.json().context("failed to list the Ingresses")?)?;
@@ -71,10 +76,15 @@ pub async fn prepare(cluster: &Cluster, project: &mut Project) -> Result<()> {
     for service in &mut project.services {
         let place = format!("services.{}.{KEY}", service.name);
         if let Some(note) = adapt(service, site, is_drained).context(place.clone())? {
-            eprintln!("note: {place}: {note}");
+            let tie = volumes::describe_tie(cluster, &service.workload, &project.storage).await?;
+            eprintln!("note: {place}: {}", tie.unwrap_or(note));
         }
-        let Some(domain) = &service.domain else { continue };
-        let warnings = dry_run(cluster, &domain.ingress()).await.context(place.clone())?;
+        let Some(domain) = &mut service.domain else { continue };
+        domain.local_port = local_port;
+        let mut warnings = Vec::new();
+        for ingress in domain.ingresses() {
+            warnings.extend(dry_run(cluster, &ingress).await.context(place.clone())?);
+        }
         for conflict in check(domain, &others, &served, &warnings).context(place.clone())? {
             output::warn(&format!("{place}: {conflict}"));
         }
@@ -91,7 +101,14 @@ pub(super) fn adapt(service: &mut Service, site: Site, is_drained: bool) -> Resu
     let Some(domain) = &mut service.domain else { return Ok(None) };
     domain.site = Some(site);
     if site == Site::Local {
-        let local = |it: &Route| Route { name: format!("{}.localhost", it.name), ..it.clone() };
+        let below = |name: &String| {
+            if is_local(name) { name.clone() } else { format!("{name}.localhost") }
+        };
+        let local = |it: &Route| Route {
+            name: below(&it.name),
+            redirect: it.redirect.as_ref().map(below),
+            ..it.clone()
+        };
         for route in Vec::from_iter(domain.routes.iter().filter(|it| !it.is_local()).map(local)) {
             if !domain.routes.iter().any(|it| it.name == route.name && it.path == route.path) {
                 domain.routes.push(route);
@@ -120,6 +137,23 @@ pub(super) fn adapt(service: &mut Service, site: Site, is_drained: bool) -> Resu
         ),
         Drain::OneAtATime | Drain::Unaffected => None,
     })
+}
+
+/// Returns the domain with the port at which the local cluster turned out to serve it, and updates
+/// its redirects. The proxy only chooses its ports once the cluster has an Ingress, so the first
+/// `up` cannot know them in advance.
+pub(super) async fn correct_local_port(
+    cluster: &Cluster,
+    domain: &Domain,
+    port: u16,
+) -> Result<Domain> {
+    let corrected = Domain { local_port: port, ..domain.clone() };
+    for (old, new) in domain.ingresses().into_iter().zip(corrected.ingresses()) {
+        if old != new {
+            cluster.objects.apply(&json!(new), &cluster.namespace).await?;
+        }
+    }
+    Ok(corrected)
 }
 
 async fn has_acme_issuer(cluster: &Cluster, domain: &Domain) -> Result<bool> {
@@ -168,12 +202,13 @@ pub(super) fn check(
     served: &BTreeSet<&str>,
     warnings: &[String],
 ) -> Result<Vec<String>> {
-    let name = domain.name();
-    ensure!(
-        others.iter().all(|it| typed::name_of(*it) != name),
-        "the Ingress {name} already exists and does not belong to this project. Delete it, or \
-         choose another --namespace."
-    );
+    for name in domain.routes.iter().map(|it| domain.ingress_name(it.redirect.as_deref())) {
+        ensure!(
+            others.iter().all(|it| typed::name_of(*it) != name),
+            "the Ingress {name} already exists and does not belong to this project. Delete it, or \
+             choose another --namespace."
+        );
+    }
     if let Some(warning) = warnings.iter().find(|it| it.contains(RESERVED)) {
         bail!("{warning}");
     }

@@ -19,10 +19,8 @@ use super::check::{Obstacle, Stage, Status, https_port, newest_order, try_route,
 use super::network::{Network, Reply};
 use super::routes::MAX_ROUTES;
 use super::{Route, Site, site};
-use crate::cluster::Existing;
-use crate::command::tests::loaded;
-use crate::tests::converted;
-use crate::{Project, Warnings};
+use crate::Project;
+use crate::tests::{converted, refusal};
 
 const SHOP: &str = "x-domain: shop.example.com";
 
@@ -32,12 +30,6 @@ fn file(keys: &str) -> String {
 
 fn web(keys: &str) -> (Project, Vec<String>) {
     converted(&file(keys))
-}
-
-fn refusal(file: &str) -> String {
-    let loaded = loaded(&format!("name: shop\n{file}"));
-    let existing = Existing::new("shop", "shop", Vec::new()).unwrap();
-    format!("{:#}", crate::convert(loaded, &existing, &Warnings::default()).unwrap_err())
 }
 
 fn routes(project: &Project) -> Vec<String> {
@@ -99,6 +91,9 @@ fn mistakes_are_named() {
         ("x-domain: a.io, deploy: {mode: replicated-job}", "runs to completion"),
         ("x-domains: [a.io]", "write `x-domain`"),
         ("deploy: {x-domain: a.io}", "beside `deploy`"),
+        ("x-domain: {name: a.io, redirect_from: a.io}", "cannot be listed elsewhere"),
+        ("x-domain: [b.io, {name: a.io, redirect_from: b.io}]", "cannot be listed elsewhere"),
+        ("x-domain: {name: a.io, redirect_from: www}", "redirect_from: invalid name"),
         (&many, "at most 32 entries"),
         (&long, "at most 220 characters"),
     ] {
@@ -132,6 +127,28 @@ fn domain_gets_a_route_a_certificate_and_safe_updates() {
     assert_eq!(pod["containers"][0]["lifecycle"]["preStop"], json!({"sleep": {"seconds": 5}}));
     assert_eq!(pod["terminationGracePeriodSeconds"], 15);
     assert_eq!(pod["topologySpreadConstraints"][0]["topologyKey"], "kubernetes.io/hostname");
+}
+
+#[test]
+fn other_names_redirect_and_have_certificates() {
+    let (mut project, _) = web("x-domain: {name: a.io, redirect_from: [WWW.a.io, '']}");
+    site::adapt(&mut project.services[0], Site::Local, false).unwrap();
+    let domain = project.services[0].domain.as_mut().unwrap();
+    domain.local_port = 8443;
+    let describe = |it: &Ingress| {
+        let routes = ingress::translate(it, ingress::Claim::Own, &NoObjects).routes;
+        let redirect = routes.annotated.unwrap().policy.redirect;
+        let secrets = Vec::from_iter(ingress::certificates(it).into_iter().map(|it| it.0));
+        json!([secrets, redirect.map(|it| format!("{} {}", it.status_code, it.location))])
+    };
+    let ingresses = domain.ingresses();
+    let expected = [
+        json!([["tls-a.io", "tls-a.io.localhost"], null]),
+        json!([["tls-www.a.io"], "308 https://a.io$request_uri"]),
+        json!([["tls-www.a.io.localhost"], "308 https://a.io.localhost:8443$request_uri"]),
+    ];
+    assert_eq!(Vec::from_iter(ingresses.iter().map(describe)), expected);
+    assert_eq!(BTreeSet::from_iter(ingresses.iter().map(|it| &it.metadata.name)).len(), 3);
 }
 
 #[test]
@@ -307,7 +324,7 @@ impl Network for FakeNetwork {
 }
 
 fn route(name: &str) -> Route {
-    Route { name: name.to_owned(), path: "/".to_owned(), port: 80 }
+    Route { name: name.to_owned(), path: "/".to_owned(), port: 80, redirect: None }
 }
 
 #[tokio::test]
@@ -337,6 +354,26 @@ async fn only_a_pod_of_this_cluster_counts_as_an_answer() {
         let result = try_route(&network, &route("a.io"), &status).await;
         let found = result.unwrap_or_else(|it| format!("{:?}: {}", it.stage, it.text));
         assert!(found.starts_with(expected), "{found}");
+    }
+}
+
+#[tokio::test]
+async fn redirect_and_maintenance_page_count_where_they_are_expected() {
+    let www = Route { redirect: Some("a.io".to_owned()), ..route("www.a.io") };
+    for (route, is_under_maintenance, reply, expected) in [
+        (&www, false, REDIRECT, true),
+        (&www, false, (200, ""), false),
+        (&route("a.io"), true, (503, ""), true),
+        (&route("a.io"), true, (502, ""), false),
+    ] {
+        let status = Status {
+            addresses: vec![CLUSTER.into()],
+            trust: Some(Trust::System),
+            is_under_maintenance,
+            ..Status::default()
+        };
+        let result = try_route(&FakeNetwork(Some(CLUSTER), REDIRECT, reply), route, &status).await;
+        assert_eq!(result.is_ok(), expected, "{result:?}");
     }
 }
 
