@@ -78,6 +78,7 @@ pub(crate) async fn write(
     let services: Vec<Value> = services.map(|it| json!(it)).collect();
     for object in project.shared.iter().chain(&services) {
         let applied = apply(cluster, object, options).await?;
+        crate::domains::maintenance::inherit(cluster, &applied).await?;
         let version = content_version(&applied).to_owned();
         versions.insert((kind_of(object), name_of(object)), version);
     }
@@ -160,10 +161,11 @@ impl Written {
                 output::warn(&line);
             }
             let after = cluster.pods(&service.workload).await?;
-            // The proxy follows the pods of a service with a domain. A new address of such a service
-            // only matters if another service depends on it.
+            // The proxy follows the pods of a service with a domain. A new address of such a
+            // service only matters if another service depends on it.
             let mut dependencies = project.services.iter().flat_map(|it| &it.after);
             if (service.domain.is_none() || dependencies.any(|it| service.runs(&it.service)))
+                && !service.workload.is_scheduled()
                 && let Some(line) = addresses::describe_change(&service.name, &before, &after)
             {
                 output::warn(&line);
@@ -253,6 +255,7 @@ pub(crate) fn spec_hash(workload: &Workload) -> String {
 /// Fails before anything is changed if a volume, config or secret cannot be provided.
 async fn check_sources(cluster: &Cluster, project: &Project) -> Result<()> {
     project.check_missing()?;
+    crate::schedule::check_access(cluster, project).await?;
     for (kind, name) in &project.external {
         let object = json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}});
         let is_used =

@@ -28,8 +28,12 @@ const NAMED_AFTER_SERVICES: [&str; 4] =
 /// other policies block.
 const POLICIES: &str = "networkpolicies.networking.k8s.io";
 /// The resources that only some projects use. The user need not have the right to list them.
-const OPTIONAL: [&str; 3] =
-    [POLICIES, "ingresses.networking.k8s.io", "poddisruptionbudgets.policy"];
+const OPTIONAL: [&str; 4] = [
+    POLICIES,
+    crate::schedule::RESOURCE,
+    "ingresses.networking.k8s.io",
+    "poddisruptionbudgets.policy",
+];
 /// The remaining resources of a project. Only the objects that Compose projects manage are listed.
 const SHARED: [&str; 3] = ["configmaps", "secrets", "persistentvolumeclaims"];
 

@@ -21,6 +21,7 @@ use crate::build::{self, BuildArgs};
 use crate::cluster::{Cluster, Existing};
 use crate::config::{self, ConfigArgs};
 use crate::cp::{self, CpArgs};
+use crate::domains::maintenance::{self, MaintenanceArgs};
 use crate::down::{self, DownArgs};
 use crate::lifecycle::{self, RestartArgs, StartArgs, StopArgs};
 use crate::ls::{self, LsArgs};
@@ -126,6 +127,8 @@ enum Action {
     Start(Named<StartArgs>),
     /// Restart services, without applying changes of the file
     Restart(Named<RestartArgs>),
+    /// Switch the maintenance page of the project's domains on or off
+    Maintenance(Named<MaintenanceArgs>),
     /// Remove stopped services
     Rm(Named<RmArgs>),
     /// Update containers when files change, as `develop.watch` says
@@ -155,6 +158,7 @@ impl Action {
             | Self::Stop(Named { short_project_name, .. })
             | Self::Start(Named { short_project_name, .. })
             | Self::Restart(Named { short_project_name, .. })
+            | Self::Maintenance(Named { short_project_name, .. })
             | Self::Watch(Named { short_project_name, .. })
             | Self::Build(Named { short_project_name, .. })
             | Self::Pull(Named { short_project_name, .. })
@@ -205,6 +209,9 @@ struct LogsArgs {
     /// Print only output since a time (2026-01-02T15:04:05Z) or from the last period (10m)
     #[arg(long)]
     since: Option<String>,
+    /// Leave out the containers that no longer exist, such as those of earlier releases
+    #[arg(long)]
+    current: bool,
     /// Print the time of each line
     #[arg(short, long)]
     timestamps: bool,
@@ -301,6 +308,9 @@ async fn run_action(args: Args) -> Result<i32> {
             releases::undo(&project.kubeconfig, name, "compose undo", &args).await?;
         }
         Action::Ps(Named { args, .. }) => list(&project.find(&options).await?, &args).await?,
+        Action::Maintenance(Named { args, .. }) => {
+            maintenance::run(&project.find(&options).await?, &args).await?
+        }
         Action::Ls(args) => ls::run(&project, &args).await?,
         Action::Cp(Named { args, .. }) => {
             cp::run(&project.find(&options).await?, &project.api().await?, &args).await?
@@ -458,7 +468,7 @@ async fn list(cluster: &Cluster, args: &PsArgs) -> Result<()> {
     }
     if args.quiet || args.services {
         let names = rows.iter().map(|it| if args.quiet { &it.pod } else { &it.service });
-        for name in names.collect::<BTreeSet<_>>() {
+        for name in names.filter(|it| !it.is_empty()).collect::<BTreeSet<_>>() {
             println!("{name}");
         }
     } else {
@@ -482,7 +492,7 @@ async fn print_logs(project: &ProjectArgs, options: &Options, args: LogsArgs) ->
         index: args.index,
     };
     let api = project.api().await?;
-    logs::run(&cluster, &api, &args.services, &options).await
+    logs::run(&cluster, &api, &args.services, &options, !args.current).await
 }
 
 async fn execute(project: &ProjectArgs, options: &Options, mut args: ExecArgs) -> Result<i32> {

@@ -353,8 +353,9 @@ impl<'a> Target<'a> {
             apply::replace_pods(cluster, &current, timeout).await?;
             return Ok(Vec::new());
         }
-        let is_unsupported =
-            request != Request::Start && self.node_among(cluster, unsupported).await?.is_some();
+        let is_unsupported = request != Request::Start
+            && !self.workload.is_scheduled()
+            && self.node_among(cluster, unsupported).await?.is_some();
         if is_unsupported {
             eprintln!(
                 "note: {} gets new containers and addresses, because its node has an older agent \
@@ -381,6 +382,11 @@ impl<'a> Target<'a> {
     /// Writes a request into the pods, and returns the containers that it changes.
     async fn send(&self, cluster: &Cluster, request: Request) -> Result<Vec<Pending>> {
         let mut pending = Vec::new();
+        if self.workload.is_scheduled() {
+            return crate::schedule::request(cluster, self.workload, request)
+                .await
+                .map(|()| pending);
+        }
         for pod in self.active_pods(cluster).await? {
             let mut lifecycles = lifecycles(&pod)?;
             let n_before = pending.len();

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::command::ProjectArgs;
 use crate::names::{MANAGED_BY, MANAGER, PART_OF, PROJECT, label_of};
-use crate::ps;
+use crate::{ps, schedule};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct LsArgs {
@@ -64,10 +64,14 @@ pub(crate) async fn run(target: &ProjectArgs, args: &LsArgs) -> Result<()> {
 async fn project_names(target: &ProjectArgs) -> Result<BTreeSet<String>> {
     let (objects, namespace) = target.connect().await?;
     let mut names = BTreeSet::new();
-    for word in ["deployments.apps", "daemonsets.apps", "jobs.batch"] {
+    for word in ["deployments.apps", "daemonsets.apps", "jobs.batch", schedule::RESOURCE] {
         let path = objects.resource_named(word)?.path(&namespace, "");
         let path = format!("{path}?labelSelector={MANAGED_BY}%3D{MANAGER}");
-        let list = objects.send("GET", &path, None).await?.json()?;
+        let response = objects.send("GET", &path, None).await?;
+        if response.code == 403 && word == schedule::RESOURCE {
+            continue;
+        }
+        let list = response.json()?;
         for workload in items(&list["items"]) {
             // Workloads that earlier versions created lack the annotation, so fall back to the
             // label.

@@ -90,7 +90,7 @@ pub fn is_same(left: &Value, right: &Value) -> bool {
 }
 
 pub fn is_workload(object: &Value) -> bool {
-    matches!(kind_of(object), "Deployment" | "DaemonSet" | "Job")
+    matches!(kind_of(object), "Deployment" | "DaemonSet" | "Job" | "CronJob")
 }
 
 /// The names of a project.

@@ -201,7 +201,8 @@ async fn observe(
     };
     let object = Workload::decode(&stored)?;
     let mut pods = cluster.pods(workload).await?;
-    pods.retain(|pod| pod.metadata.deletion_timestamp.is_none());
+    // The runs of a scheduled task say nothing about a release.
+    pods.retain(|pod| pod.metadata.deletion_timestamp.is_none() && !object.is_scheduled());
     if let Kind::Deployment(..) = object.kind {
         pods.retain(is_current_pod(&cluster.objects, &stored).await?);
     }
@@ -263,6 +264,7 @@ fn has_reached(workload: &Workload, pods: &[Pod], condition: Condition) -> bool 
                 Condition::Completed => workload.is_complete(),
             };
         }
+        Kind::CronJob(..) => return true,
         Kind::DaemonSet(_, status) => (
             status.observed_generation,
             status.current_number_scheduled,

@@ -39,6 +39,7 @@ const EFFECTS: &[(&str, Effect)] = &[
     ("compose exec", Changes),
     ("compose logs", Reads),
     ("compose ls", Reads),
+    ("compose maintenance", Changes),
     ("compose ps", Reads),
     ("compose pull", Changes),
     ("compose releases", Reads),

@@ -150,7 +150,11 @@ async fn plan_workload(
         change.differences.push(Difference { path: "spec.strategy.type".to_owned(), old, new });
     }
     if recreate || stored.annotation(SPEC_HASH) != Some(hash.as_str()) {
-        change.effect = Some("gets new containers");
+        change.effect = Some(if workload.is_scheduled() {
+            "changes from its next run"
+        } else {
+            "gets new containers"
+        });
     }
     if change.action == Action::Unchanged && (stops_rolling || change.effect.is_some()) {
         change.action = Action::Update;

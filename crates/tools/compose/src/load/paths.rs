@@ -9,12 +9,14 @@ use serde_json::Value;
 use super::reader::{Reader, show};
 use super::tree;
 
-const FILES: [&str; 5] = [
+const FILES: [&str; 7] = [
     "services.*.build.ssh.*",
     "services.*.develop.watch.*.path",
     "services.*.env_file.*.path",
     "services.*.extends.file",
     "services.*.label_file.*",
+    "services.*.x-maintenance",
+    "services.*.x-maintenance.file",
 ];
 const MOUNTED_FILES: [&str; 2] = ["configs.*.file", "secrets.*.file"];
 const BUILD_CONTEXTS: [&str; 2] =

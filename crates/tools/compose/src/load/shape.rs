@@ -293,8 +293,8 @@ fn check_object(fields: &[Field], value: &Value, path: &str) -> Result<()> {
     for (key, value) in tree::fields(value).filter(|(key, _)| !key.starts_with("x-")) {
         let Some((_, shape)) = fields.iter().find(|(name, _)| name == key) else {
             let similar = fields.iter().find(|(name, _)| is_similar(name, key));
-            let hint =
-                similar.map(|(name, _)| format!(". Did you mean {name}?")).unwrap_or_default();
+            let similar = similar.map(|(name, _)| *name).or_else(|| crate::extensions::meant(key));
+            let hint = similar.map(|name| format!(". Did you mean {name}?")).unwrap_or_default();
             return Err(at(path, format!("unknown key {key:?}{hint}")));
         };
         shape.check(value, &tree::join(path, key))?;

@@ -175,7 +175,9 @@ fn mount_at<'a>(container: &'a Container, path: &str) -> Option<&'a VolumeMount>
 fn is_single(workload: &Workload) -> bool {
     match &workload.kind {
         Kind::Deployment(spec, _) => spec.replicas.unwrap_or(1) <= 1,
-        Kind::Job(spec, _) => spec.parallelism.unwrap_or(1) <= 1,
+        Kind::Job(..) | Kind::CronJob(..) => {
+            workload.job_spec().and_then(|it| it.parallelism).unwrap_or(1) <= 1
+        }
         Kind::DaemonSet(..) => false,
     }
 }
