@@ -7,6 +7,9 @@
 //! ```
 //! The order of these steps decides what a file means, so it is the same as in Compose. Messages
 //! name keys and lines, but never quote free text, because it may be a password.
+//!
+//! For a cluster of servers, `tracker` adds the values that the cluster has `stored`, and `marks`
+//! shows which texts came from variables.
 
 mod consistency;
 mod defaults;
@@ -16,6 +19,7 @@ mod environment;
 mod extends;
 mod interpolate;
 mod long_form;
+pub(crate) mod marks;
 mod merge;
 mod model;
 mod paths;
@@ -24,15 +28,18 @@ mod scalar;
 mod schema;
 mod shape;
 mod short_syntax;
+pub(crate) mod stored;
 #[cfg(test)]
 mod tests;
+pub(crate) mod tracker;
 mod tree;
 mod values;
 mod yaml;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
 
 use anyhow::{Result, bail};
 use serde_json::{Map, Value};
@@ -40,12 +47,13 @@ use serde_json::{Map, Value};
 pub(crate) use self::discover::DEFAULT_FILES;
 use self::model::Scope;
 pub(crate) use self::paths::clean as clean_path;
-use self::reader::Reader;
+use self::reader::{Contents, Reader, STDIN};
 pub(crate) use self::short_syntax::{mount as parse_mount, ports as parse_ports};
+use self::tracker::Tracker;
 pub(crate) use self::values::words as split_command;
 use crate::mapping::Warnings;
 
-type Variables = BTreeMap<String, String>;
+pub(crate) type Variables = BTreeMap<String, String>;
 
 /// The flags of `docker compose` that decide what is read.
 #[derive(Debug, Default, Clone)]
@@ -97,6 +105,8 @@ pub struct Loaded {
     pub volumes: Value,
     /// Variables of the environment and of `.env`.
     pub variables: BTreeMap<String, String>,
+    /// What the project was loaded from, if it was loaded with the values of a cluster of servers.
+    pub(crate) for_servers: Option<Input>,
 }
 
 impl Loaded {
@@ -148,38 +158,127 @@ impl std::error::Error for NoFile {}
 
 /// Reads a project's files.
 pub fn load(options: &Options, warnings: &Warnings) -> Result<Loaded> {
-    let mut variables = options.environment.clone().unwrap_or_else(process_environment);
-    let reader = Reader::new(warnings, variables.get("HOME").map(PathBuf::from));
-    let (paths, folder) = discover::files(options, &mut variables, &reader)?;
-    let files =
-        paths.iter().map(|path| model::File::read(path, &reader)).collect::<Result<Vec<_>>>()?;
-    let (name, former_name) = discover::names(options, &files, &folder, &variables, &reader)?;
-    variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());
+    Input::new(options.clone()).load(None, warnings)
+}
 
-    let scope = Scope { folder: &folder, variables: &variables, reader: &reader };
+/// A project's files, which a command can load several times. Each file is only read once, because
+/// it may be a pipe.
+#[derive(Clone)]
+pub(crate) struct Input {
+    options: Options,
+    contents: Rc<Contents>,
+}
+
+/// A project's parsed files, before any variable in them is replaced.
+struct Discovered {
+    paths: Vec<PathBuf>,
+    files: Vec<model::File>,
+    folder: PathBuf,
+    name: String,
+    former_name: String,
+    variables: Variables,
+}
+
+impl Input {
+    pub fn new(options: Options) -> Self {
+        Self { options, contents: Rc::default() }
+    }
+
+    /// A project with this document as its only file, and without an env file.
+    pub fn of_document(name: &str, document: &Value) -> Self {
+        let input = Self::new(Options {
+            files: vec![STDIN.into()],
+            env_files: vec!["/dev/null".into()],
+            project_name: Some(name.to_owned()),
+            ..Options::default()
+        });
+        input.contents.borrow_mut().insert(STDIN.into(), document.to_string().into_bytes());
+        input
+    }
+
+    fn environment(&self) -> Variables {
+        self.options.environment.clone().unwrap_or_else(process_environment)
+    }
+
+    fn reader<'a>(
+        &'a self,
+        tracker: Option<&'a Tracker<'a>>,
+        warnings: &'a Warnings,
+    ) -> Reader<'a> {
+        let mut reader = Reader::new(warnings, self.environment().get("HOME").map(PathBuf::from));
+        reader.contents = Some(&self.contents);
+        reader.tracker = tracker;
+        reader
+    }
+
+    fn discover(&self, reader: &Reader<'_>) -> Result<Discovered> {
+        let options = &self.options;
+        let mut variables = self.environment();
+        let (paths, folder) = discover::files(options, &mut variables, reader)?;
+        if let Some(tracker) = reader.tracker {
+            tracker.folder.replace(folder.clone());
+        }
+        let files =
+            paths.iter().map(|path| model::File::read(path, reader)).collect::<Result<Vec<_>>>()?;
+        // The name selects the cluster's values, so it cannot depend on them.
+        let (name, former_name) =
+            reader.untracked(|| discover::names(options, &files, &folder, &variables, reader))?;
+        variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());
+        Ok(Discovered { paths, files, folder, name, former_name, variables })
+    }
+
+    /// The project's name and its former name. This needs no variables but those in `name`.
+    pub fn names(&self) -> Result<(String, String)> {
+        let found = self.discover(&self.reader(None, &Warnings::default()))?;
+        Ok((found.name, found.former_name))
+    }
+
+    /// Loads the project. A `tracker` adds the values of a cluster of servers.
+    pub fn load(&self, tracker: Option<&Tracker<'_>>, warnings: &Warnings) -> Result<Loaded> {
+        let reader = self.reader(tracker, warnings);
+        let Discovered { paths, files, folder, name, former_name, variables } =
+            self.discover(&reader)?;
+        let scope = Scope { folder: &folder, variables: &variables, reader: &reader };
+        let mut document = convert(files, scope, &name)?;
+        let disabled = take_disabled(&mut document, &self.options, &variables)?;
+        consistency::check_project(&document, &disabled)?;
+        let volumes = document["volumes"].clone();
+        consistency::drop_unused(&mut document);
+        environment::resolve(&mut document, &variables, &reader)?;
+        let relative_paths = reader.relative_paths.take();
+        Ok(Loaded {
+            name,
+            former_name,
+            folder,
+            files: paths,
+            relative_paths,
+            document,
+            disabled,
+            volumes,
+            variables,
+            for_servers: tracker.is_some().then(|| self.clone()),
+        })
+    }
+
+    /// The document with [`marks`]. It has the services of all profiles, and their `env_file` and
+    /// their variables without a value are not resolved.
+    pub fn load_marked(&self, tracker: &Tracker<'_>) -> Result<Value> {
+        let warnings = Warnings::default();
+        let mut reader = self.reader(Some(tracker), &warnings);
+        reader.marks = true;
+        let Discovered { files, folder, name, variables, .. } = self.discover(&reader)?;
+        convert(files, Scope { folder: &folder, variables: &variables, reader: &reader }, &name)
+    }
+}
+
+/// Merges files into one document whose values have the right types.
+fn convert(files: Vec<model::File>, scope: Scope<'_>, name: &str) -> Result<Value> {
     let mut document = model::build(files, scope, &[])?;
     if document.as_object().is_none_or(Map::is_empty) {
         bail!("the Compose file is empty");
     }
-    defaults::complete(&mut document, &name);
-    let mut document = schema::PROJECT.convert(document, "", &reader)?;
-    let disabled = take_disabled(&mut document, options, &variables)?;
-    consistency::check_project(&document, &disabled)?;
-    let volumes = document["volumes"].clone();
-    consistency::drop_unused(&mut document);
-    environment::resolve(&mut document, &variables, &reader)?;
-    let relative_paths = reader.relative_paths.take();
-    Ok(Loaded {
-        name,
-        former_name,
-        folder,
-        files: paths,
-        relative_paths,
-        document,
-        disabled,
-        volumes,
-        variables,
-    })
+    defaults::complete(&mut document, name);
+    schema::PROJECT.convert(document, "", scope.reader)
 }
 
 /// Finds a project's Compose files without reading them.
@@ -190,22 +289,28 @@ pub(crate) fn paths(options: &Options) -> Result<Vec<PathBuf>> {
     Ok(discover::files(options, &mut variables, &reader)?.0)
 }
 
-/// Reads files of variables that a command names. Later files override earlier ones.
+/// Reads files of variables that a command names. Later files override earlier ones. Their values
+/// can refer to the variables of `outer`.
 pub(crate) fn read_env_files(
     paths: &[PathBuf],
-    loaded: &Loaded,
+    outer: &Variables,
     warnings: &Warnings,
-) -> Result<BTreeMap<String, String>> {
+) -> Result<Variables> {
     let reader = Reader::new(warnings, None);
     let mut found = Variables::new();
     for path in paths {
-        dotenv::read(path, dotenv::Format::Compose, &[&loaded.variables], &mut found, &reader)?;
+        dotenv::read(path, dotenv::Format::Compose, &[outer], &mut found, &reader)?;
     }
     Ok(found)
 }
 
+/// Reads a file, or standard input for `-`. UTF-16 is converted, and a byte order mark is removed.
+pub(crate) fn read_file(path: &Path) -> Result<Vec<u8>> {
+    Reader::new(&Warnings::default(), None).bytes(path)
+}
+
 /// The variables of this process, except for those that are not UTF-8.
-fn process_environment() -> Variables {
+pub(crate) fn process_environment() -> Variables {
     let text = |text: std::ffi::OsString| text.into_string().ok();
     std::env::vars_os().filter_map(|(name, value)| text(name).zip(text(value))).collect()
 }

@@ -292,7 +292,7 @@ impl Mounts<'_> {
         let found = self.shared.files.get(&(section, key.clone()));
         let source = match found.with_context(|| format!("{key:?} is not defined"))? {
             File::HostPath(path) => host_path_source(path, None),
-            File::Object { name, mode } => {
+            File::Object { is_secret, name, mode } => {
                 let given =
                     keys.text("mode")?.map(|text| u32::from_str_radix(&text, 8)).transpose();
                 let mut mode =
@@ -310,7 +310,7 @@ impl Mounts<'_> {
                     );
                 }
                 mount.sub_path = Some(FILE_KEY.to_owned());
-                file_source(section, name.clone(), mode.cast_signed())
+                file_source(*is_secret, name.clone(), mode.cast_signed())
             }
         };
         keys.finish();
@@ -329,15 +329,15 @@ fn mount_at(path: &str, is_read_only: bool) -> VolumeMount {
 }
 
 /// The volume with the one file of a ConfigMap or Secret.
-fn file_source(section: &str, name: String, mode: i32) -> Volume {
+fn file_source(is_secret: bool, name: String, mode: i32) -> Volume {
     let key = FILE_KEY.to_owned();
     let path = FILE_KEY.to_owned();
     let items = Some(vec![KeyToPath { key, path, mode: Some(mode), ..Default::default() }]);
-    if section == "configs" {
-        let source = ConfigMapVolumeSource { name, items, ..Default::default() };
-        Volume { config_map: Some(source), ..Default::default() }
-    } else {
+    if is_secret {
         let source = SecretVolumeSource { secret_name: Some(name), items, ..Default::default() };
         Volume { secret: Some(source), ..Default::default() }
+    } else {
+        let source = ConfigMapVolumeSource { name, items, ..Default::default() };
+        Volume { config_map: Some(source), ..Default::default() }
     }
 }

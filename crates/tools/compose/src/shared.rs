@@ -19,8 +19,10 @@ use kontiki_client::typed::Decode as _;
 use kontiki_volume_copies::standby::PROMOTION;
 use serde_json::{Value, json};
 
+use crate::fields::set_annotation;
 use crate::mapping::Mapping;
 use crate::names::{Names, distinct, is_same, kind_of, name, name_of, unique_name};
+use crate::secrets::{RECIPE, RECIPE_KEY};
 use crate::storage::site::Site;
 
 /// The size of a volume without `x-size`.
@@ -35,6 +37,7 @@ pub const FILE_KEY: &str = "content";
 /// Where a config or secret comes from.
 pub enum File {
     Object {
+        is_secret: bool,
         name: String,
         mode: u32,
     },
@@ -220,6 +223,13 @@ impl Shared {
         name: String,
         is_own: bool,
     ) -> Result<File> {
+        // On servers, a config whose content comes from variables has a recipe, and becomes a
+        // Secret. Its name must differ from that of a secret with the same key.
+        let recipe = entry.text(RECIPE_KEY)?;
+        let (kind, name) = match kind {
+            "ConfigMap" if recipe.is_some() => ("Secret", unique_name(&format!("{name}/config"))),
+            _ => (kind, name),
+        };
         let content = entry.text("content")?;
         let variable = entry.text("environment")?;
         let mut mode = FILE_MODE;
@@ -266,9 +276,13 @@ impl Shared {
             _ => Some(Vec::new()),
         };
         if let Some(content) = content {
-            self.add(file_object(kind, names.metadata(&name), content));
+            let mut metadata = names.metadata(&name);
+            if let Some(recipe) = recipe {
+                set_annotation(&mut metadata, RECIPE, &recipe);
+            }
+            self.add(file_object(kind, metadata, content));
         }
-        Ok(File::Object { name, mode })
+        Ok(File::Object { is_secret: kind == "Secret", name, mode })
     }
 }
 

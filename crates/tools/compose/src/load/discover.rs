@@ -103,19 +103,22 @@ fn is_default_env_disabled(variables: &Variables) -> Result<bool> {
 
 /// The `.env` file of a directory. A directory with that name is skipped: it is usually a Python
 /// environment.
-pub fn default_env_file(folder: &Path) -> Option<PathBuf> {
+fn default_env_file(folder: &Path) -> Option<PathBuf> {
     Some(folder.join(".env")).filter(|path| path.exists() && !path.is_dir())
 }
 
 /// Adds the variables of env files that are not set yet. Among the files, the last one wins.
-pub fn add_variables(
+fn add_variables(
     files: impl IntoIterator<Item = PathBuf>,
     variables: &mut Variables,
     reader: &Reader<'_>,
 ) -> Result<()> {
     let mut found = Variables::new();
     for path in files {
-        dotenv::read(&path, Format::Compose, &[&*variables], &mut found, reader)?;
+        let lines = dotenv::read(&path, Format::Compose, &[&*variables], &mut found, reader)?;
+        if let Some(tracker) = reader.tracker {
+            tracker.usage.borrow_mut().project_lines.get_or_insert_default().extend(lines);
+        }
     }
     for (name, value) in found {
         variables.entry(name).or_insert(value);

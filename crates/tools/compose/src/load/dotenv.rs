@@ -1,11 +1,13 @@
 //! Parses `.env`, `env_file` and `label_file`: quotes, escapes, values of several lines, and
 //! variables in values.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 
 use super::reader::{Reader, show};
+use super::tracker::Place;
 use super::{Variables, interpolate};
 
 /// How the lines of a file are understood.
@@ -16,6 +18,33 @@ pub enum Format {
     Raw,
 }
 
+/// The names that a file sets, each with its text in the file if that refers to other variables.
+pub type Templates = BTreeMap<String, Option<String>>;
+
+/// The value in a line of a file.
+enum Text {
+    /// The line has only a name, which passes on the variable of that name.
+    Absent,
+    Literal(String),
+    Template(String),
+}
+
+/// Like [`read`], for a file of which a cluster of servers keeps a copy.
+pub fn read_env_file(
+    path: &Path,
+    format: Format,
+    is_required: bool,
+    outer: &[&Variables],
+    into: &mut Variables,
+    reader: &Reader<'_>,
+) -> Result<()> {
+    match reader.tracker {
+        Some(tracker) => tracker.read_file(path, format, is_required, outer, into, reader),
+        None if is_required || path.exists() => read(path, format, outer, into, reader).map(drop),
+        None => Ok(()),
+    }
+}
+
 /// Adds the variables of a file to `into`. Variables in its values are looked up in `outer` first,
 /// and then in `into`.
 pub fn read(
@@ -24,13 +53,15 @@ pub fn read(
     outer: &[&Variables],
     into: &mut Variables,
     reader: &Reader<'_>,
-) -> Result<()> {
+) -> Result<Templates> {
+    reader.enter(Place::EnvFile);
+    let mut templates = Templates::new();
     let text = decode(&reader.bytes(path)?);
     let mut rest = text.as_str();
     loop {
         rest = rest.trim_start();
         if rest.is_empty() {
-            return Ok(());
+            return Ok(templates);
         }
         if rest.starts_with('#') {
             rest = split_line(rest).1;
@@ -40,12 +71,19 @@ pub fn read(
         let place = || format!("{}: line {}", show(path), text[..start].matches('\n').count() + 1);
         let (name, value) = match format {
             Format::Raw => raw_statement(&mut rest),
-            Format::Compose => statement(&mut rest, &[outer, &[&*into]].concat(), reader),
+            Format::Compose => statement(&mut rest),
         }
         .with_context(place)?;
-        // A name alone passes on the variable of that name.
-        let Some(value) = value.or_else(|| interpolate::lookup(outer, name).cloned()) else {
-            continue;
+        let (value, template) = match value {
+            Text::Absent => match reader.variable(outer, name, false)? {
+                Some(value) => (value.to_owned(), None),
+                None => continue,
+            },
+            Text::Template(template) if template.contains('$') => {
+                let value = interpolate::text(&template, &[outer, &[&*into]].concat(), reader);
+                (value.with_context(place)?, Some(template))
+            }
+            Text::Literal(value) | Text::Template(value) => (value, None),
         };
         if value.contains(char::REPLACEMENT_CHARACTER) {
             let path = show(path);
@@ -56,6 +94,7 @@ pub fn read(
         }
         reader.spend(1, value.len())?;
         into.insert(name.to_owned(), value);
+        templates.insert(name.to_owned(), template);
     }
 }
 
@@ -78,7 +117,7 @@ fn is_blank(c: char) -> bool {
     matches!(c, ' ' | '\t' | '\r' | '\u{b}' | '\u{c}' | '\u{85}' | '\u{a0}')
 }
 
-fn raw_statement<'a>(rest: &mut &'a str) -> Result<(&'a str, Option<String>)> {
+fn raw_statement<'a>(rest: &mut &'a str) -> Result<(&'a str, Text)> {
     let line;
     (line, *rest) = split_line(rest);
     let line = line.strip_suffix('\r').unwrap_or(line);
@@ -87,15 +126,11 @@ fn raw_statement<'a>(rest: &mut &'a str) -> Result<(&'a str, Option<String>)> {
     if name.is_empty() || name.contains([' ', '\t']) {
         bail!("expected NAME=value, without spaces in the name");
     }
-    Ok((name, value.map(str::to_owned)))
+    Ok((name, value.map_or(Text::Absent, |it| Text::Literal(it.to_owned()))))
 }
 
 /// Takes `NAME=value`, `NAME: value` or `NAME` from the start of `rest`.
-fn statement<'a>(
-    rest: &mut &'a str,
-    sources: &[&Variables],
-    reader: &Reader<'_>,
-) -> Result<(&'a str, Option<String>)> {
+fn statement<'a>(rest: &mut &'a str) -> Result<(&'a str, Text)> {
     let exported = rest.strip_prefix("export").filter(|it| it.starts_with([' ', '\t']));
     let text = exported.unwrap_or(rest).trim_start_matches(is_blank);
     let (name, text) = text.split_at(text.find(['=', ':', '\n']).unwrap_or(text.len()));
@@ -108,23 +143,23 @@ fn statement<'a>(
     }
     let Some(text) = text.strip_prefix(['=', ':']) else {
         *rest = text;
-        return Ok((name, None));
+        return Ok((name, Text::Absent));
     };
     let text = text.trim_start_matches(is_blank);
     let value;
     let value = if let Some(text) = text.strip_prefix('\'') {
         (value, *rest) = quoted(text, '\'')?;
-        value
+        Text::Literal(value)
     } else if let Some(text) = text.strip_prefix('"') {
         (value, *rest) = quoted(text, '"')?;
-        interpolate::text(&unescape(&value), sources, reader)?
+        Text::Template(unescape(&value))
     } else {
         let line;
         (line, *rest) = split_line(text);
         let line = line.split_once(" #").map_or(line, |(before, _)| before);
-        interpolate::text(line.trim_end(), sources, reader)?
+        Text::Template(line.trim_end().to_owned())
     };
-    Ok((name, Some(value)))
+    Ok((name, value))
 }
 
 /// Splits a text at its closing quote. Only escaped quotes lose their backslash.

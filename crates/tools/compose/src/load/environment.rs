@@ -8,7 +8,8 @@ use serde_json::{Map, Value};
 
 use super::dotenv::{self, Format};
 use super::reader::Reader;
-use super::{Variables, tree};
+use super::tracker::Place;
+use super::{Variables, marks, tree};
 
 /// The key that holds the content of a secret or config from a variable until the last step. It is
 /// an extension, so that the schema accepts it.
@@ -17,26 +18,40 @@ const PENDING_CONTENT: &str = "x-#content";
 /// Resolves what an included project takes from its own variables: `environment: [NAME]`, secrets
 /// and configs.
 pub fn pass_on(document: &mut Value, variables: &Variables, reader: &Reader<'_>) -> Result<()> {
-    tree::visit(document, "services.*.environment", |environment| {
-        for entry in environment.as_array_mut().into_iter().flatten() {
-            if let Some((name, value)) = variables.get_key_value(tree::text(entry)) {
+    for (service, keys) in entries(document, "services") {
+        reader.enter(marks::place(&["services", service, "environment"], ""));
+        let environment = keys.get_mut("environment").and_then(Value::as_array_mut);
+        for entry in environment.into_iter().flatten() {
+            let name = tree::text(entry);
+            if !name.contains('=')
+                && let Some(value) = reader.variable(&[variables], name, false)?
+            {
                 reader.spend(0, value.len())?;
                 *entry = format!("{name}={value}").into();
             }
         }
-        Ok(())
-    })?;
-    for pattern in ["secrets.*", "configs.*"] {
-        tree::visit(document, pattern, |source| {
-            if let Some(value) = source["environment"].as_str().and_then(|name| variables.get(name))
+    }
+    for section in ["secrets", "configs"] {
+        reader.enter(Place::Key { service: None, key: section.to_owned(), can_hide: true });
+        for (_, source) in entries(document, section) {
+            if let Some(name) = source["environment"].as_str()
+                && source.get(PENDING_CONTENT).is_none_or(|_| variables.contains_key(name))
+                && let Some(value) = reader.variable(&[variables], name, false)?
             {
                 reader.spend(0, value.len())?;
-                source[PENDING_CONTENT] = value.as_str().into();
+                source[PENDING_CONTENT] = value.into();
             }
-            Ok(())
-        })?;
+        }
     }
     Ok(())
+}
+
+fn entries<'a>(
+    document: &'a mut Value,
+    section: &str,
+) -> impl Iterator<Item = (&'a str, &'a mut Value)> + use<'a> {
+    let entries = document.get_mut(section).and_then(Value::as_object_mut).into_iter().flatten();
+    entries.map(|(name, entry)| (name.as_str(), entry))
 }
 
 /// Resolves variables without a value, `env_file` and `label_file` in a converted document.
@@ -48,28 +63,42 @@ pub fn resolve(document: &mut Value, variables: &Variables, reader: &Reader<'_>)
             }
         });
     }
-    tree::visit(document, "services.*.build", |build| {
+    for (name, service) in entries(document, "services") {
+        resolve_service(name, service, variables, reader)
+            .with_context(|| tree::join("services", name))?;
+    }
+    Ok(())
+}
+
+fn resolve_service(
+    name: &str,
+    service: &mut Value,
+    variables: &Variables,
+    reader: &Reader<'_>,
+) -> Result<()> {
+    if let Some(build) = service.get_mut("build") {
+        reader.enter(marks::place(&["services", name, "build"], ""));
         let mut args = take_resolved(build, "args", variables, reader)?;
         args.retain(|_, value| !value.is_null());
         put(build, "args", Variables::new(), args);
-        Ok(())
-    })?;
-    tree::visit(document, "services.*", |service| {
-        let own = take_resolved(service, "environment", variables, reader)?;
-        let files = tree::take(service, "env_file").unwrap_or_default();
-        let found = read_env_files(&files, &own, variables, reader).context("env_file")?;
-        put(service, "environment", found, own);
+    }
+    reader.enter(marks::place(&["services", name, "environment"], ""));
+    let own = take_resolved(service, "environment", variables, reader)?;
+    let files = tree::take(service, "env_file").unwrap_or_default();
+    let found = read_env_files(&files, &own, variables, reader).context("env_file")?;
+    put(service, "environment", found, own);
 
-        let mut found = Variables::new();
-        for path in tree::texts(&tree::take(service, "label_file").unwrap_or_default()) {
-            let earlier = reader.copy(&found)?;
-            dotenv::read(Path::new(path), Format::Compose, &[&earlier], &mut found, reader)
-                .context("label_file")?;
-        }
-        let own = tree::into_fields(tree::take(service, "labels").unwrap_or_default());
-        put(service, "labels", found, own);
-        Ok(())
-    })
+    let mut found = Variables::new();
+    for path in tree::texts(&tree::take(service, "label_file").unwrap_or_default()) {
+        let earlier = reader.copy(&found)?;
+        let path = Path::new(path);
+        reader
+            .untracked(|| dotenv::read(path, Format::Compose, &[&earlier], &mut found, reader))
+            .context("label_file")?;
+    }
+    let own = tree::into_fields(tree::take(service, "labels").unwrap_or_default());
+    put(service, "labels", found, own);
+    Ok(())
 }
 
 /// Takes a mapping of variables, in which those without a value get the project's, if it has one.
@@ -81,9 +110,9 @@ fn take_resolved(
 ) -> Result<Map<String, Value>> {
     let mut own = tree::into_fields(tree::take(parent, key).unwrap_or_default());
     for (name, value) in own.iter_mut().filter(|(_, value)| value.is_null()) {
-        if let Some(found) = variables.get(name) {
+        if let Some(found) = reader.variable(&[variables], name, false)? {
             reader.spend(0, found.len())?;
-            *value = found.as_str().into();
+            *value = found.into();
         }
     }
     Ok(own)
@@ -114,15 +143,14 @@ fn read_env_files(
     let mut found = Variables::new();
     for file in tree::items(files) {
         let path = Path::new(tree::text(&file["path"]));
-        if file["required"] == false && !path.exists() {
-            continue;
-        }
+        let is_required = file["required"] != false;
         let format = match tree::text(&file["format"]) {
             "" | ".env" => Format::Compose,
             "raw" => Format::Raw,
+            _ if !is_required && !path.exists() => continue,
             other => bail!("unknown format {other:?}. Write raw, or leave out `format`."),
         };
-        dotenv::read(path, format, &[variables, &own], &mut found, reader)?;
+        dotenv::read_env_file(path, format, is_required, &[variables, &own], &mut found, reader)?;
     }
     Ok(found)
 }

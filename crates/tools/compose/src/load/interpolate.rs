@@ -5,7 +5,8 @@ use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
 use super::reader::Reader;
-use super::{Variables, tree};
+use super::tracker::Place;
+use super::{Variables, marks, tree};
 
 /// Maximum nesting of defaults, as in `${A:-${B:-c}}`.
 const MAX_DEPTH: usize = 64;
@@ -17,20 +18,49 @@ pub fn document(
     variables: &Variables,
     reader: &Reader<'_>,
 ) -> Result<()> {
+    descend(value, path, &[], variables, reader)
+}
+
+/// `keys` lead to the value, like `path`, but without the indexes of lists.
+fn descend(
+    value: &mut Value,
+    path: &str,
+    keys: &[&str],
+    variables: &Variables,
+    reader: &Reader<'_>,
+) -> Result<()> {
     match value {
         Value::String(template) if template.contains('$') => {
-            *template = text(template, &[variables], reader).with_context(|| path.to_owned())?;
+            let place = marks::place(keys, template);
+            let marks = reader.marks && matches!(place, Place::Key { can_hide: true, .. });
+            reader.enter(place);
+            let is_command = matches!(
+                keys,
+                ["services", _, "command" | "entrypoint"]
+                    | ["services", _, "post_start" | "pre_stop", "command"]
+            );
+            if let Some(tracker) = reader.tracker
+                && is_command
+                && !path.ends_with(']')
+                && marks::variables(template).next().is_some()
+            {
+                tracker.usage.borrow_mut().commands.insert(template.clone());
+            }
+            let sources = &[variables];
+            let mut expansion = Expansion { sources, reader, marks, out: String::new() };
+            expansion.template(template, 0).with_context(|| path.to_owned())?;
+            *template = expansion.out;
         }
         Value::Array(items) => {
             for (idx, item) in items.iter_mut().enumerate() {
-                document(item, &format!("{path}[{idx}]"), variables, reader)?;
+                descend(item, &format!("{path}[{idx}]"), keys, variables, reader)?;
             }
         }
         Value::Object(fields) => {
             for (key, value) in fields {
                 let path = tree::join(path, key);
                 reader.spend(0, path.len())?;
-                document(value, &path, variables, reader)?;
+                descend(value, &path, &[keys, &[key.as_str()]].concat(), variables, reader)?;
             }
         }
         _ => {}
@@ -40,19 +70,16 @@ pub fn document(
 
 /// Replaces the variables in a text, each from the first of the `sources` that has it.
 pub fn text(template: &str, sources: &[&Variables], reader: &Reader<'_>) -> Result<String> {
-    let mut expansion = Expansion { sources, reader, out: String::new() };
+    let mut expansion = Expansion { sources, reader, marks: false, out: String::new() };
     expansion.template(template, 0)?;
     Ok(expansion.out)
-}
-
-/// The value of a variable in the first of the `sources` that has it.
-pub fn lookup<'a>(sources: &[&'a Variables], name: &str) -> Option<&'a String> {
-    sources.iter().find_map(|source| source.get(name))
 }
 
 struct Expansion<'a> {
     sources: &'a [&'a Variables],
     reader: &'a Reader<'a>,
+    /// Whether expressions leave a [mark](marks) instead of their value.
+    marks: bool,
     out: String,
 }
 
@@ -63,24 +90,31 @@ impl Expansion<'_> {
         }
         while let Some((before, after)) = rest.split_once('$') {
             self.out.push_str(before);
+            let start = self.out.len();
+            let from_dollar = &rest[before.len()..];
             rest = match (split_name(after), after.strip_prefix('{')) {
                 (_, Some(braced)) => self.braced(braced, depth)?,
                 (("", _), _) => {
                     self.out.push('$');
-                    after.strip_prefix('$').unwrap_or(after)
+                    rest = after.strip_prefix('$').unwrap_or(after);
+                    continue;
                 }
                 ((name, after), _) => {
-                    self.variable(name)?;
+                    self.variable(name, false)?;
                     after
                 }
             };
+            if self.marks && depth == 0 {
+                self.out.truncate(start);
+                self.out.push_str(&marks::mark(&from_dollar[..from_dollar.len() - rest.len()]));
+            }
         }
         self.out.push_str(rest);
         Ok(())
     }
 
-    fn variable(&mut self, name: &str) -> Result<()> {
-        match lookup(self.sources, name) {
+    fn variable(&mut self, name: &str, has_default: bool) -> Result<()> {
+        match self.reader.variable(self.sources, name, has_default)? {
             Some(value) => {
                 self.reader.spend(0, value.len())?;
                 self.out.push_str(value);
@@ -101,19 +135,18 @@ impl Expansion<'_> {
             bail!(INVALID);
         }
         if let Some(rest) = rule.strip_prefix('}') {
-            self.variable(name)?;
+            self.variable(name, false)?;
             return Ok(rest);
         }
-        // With a colon, an empty variable counts as unset.
-        let value = lookup(self.sources, name);
-        let (rule, is_set) = match rule.strip_prefix(':') {
-            Some(rule) => (rule, value.is_some_and(|value| !value.is_empty())),
-            None => (rule, value.is_some()),
-        };
-        let (operator, rest) = rule.split_at_checked(1).context(INVALID)?;
+        let after_colon = rule.strip_prefix(':');
+        let (operator, rest) = after_colon.unwrap_or(rule).split_at_checked(1).context(INVALID)?;
         let end = closing_brace(rest).context(INVALID)?;
+        let has_default = operator == "+" || operator == "-" && end > 0;
+        let value = self.reader.variable(self.sources, name, has_default)?;
+        // With a colon, an empty variable counts as unset.
+        let is_set = value.is_some_and(|value| after_colon.is_none() || !value.is_empty());
         match (operator, is_set) {
-            ("-" | "?", true) => self.variable(name)?,
+            ("-" | "?", true) => self.variable(name, has_default)?,
             ("-", false) | ("+", true) => self.template(&rest[..end], depth + 1)?,
             ("+", false) => {}
             ("?", false) => {

@@ -5,11 +5,13 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, anyhow, bail};
 use serde_json::{Value, json};
 
+use super::dotenv::{self, Format};
 use super::reader::{Reader, show};
+use super::stored::DEFAULT_ENV_FILE;
 use super::yaml::{self, Document, Resets};
 use super::{
-    Variables, consistency, defaults, discover, environment, extends, interpolate, long_form,
-    merge, paths, schema, tree,
+    Variables, consistency, defaults, environment, extends, interpolate, long_form, merge, paths,
+    schema, tree,
 };
 
 /// Maximum depth of files that include each other.
@@ -60,7 +62,9 @@ pub fn build(files: Vec<File>, scope: Scope<'_>, including: &[&Path]) -> Result<
     defaults::fill(&mut model);
     consistency::check_entries(&mut model)?;
     paths::resolve(&mut model, scope.folder, scope.reader);
-    environment::pass_on(&mut model, scope.variables, scope.reader)?;
+    if !scope.reader.marks {
+        environment::pass_on(&mut model, scope.variables, scope.reader)?;
+    }
     Ok(model)
 }
 
@@ -115,11 +119,23 @@ fn include(entry: Value, scope: Scope<'_>, including: &[&Path]) -> Result<Value>
         .map(PathBuf::as_path)
         .or_else(|| files.first()?.parent())
         .context("path names no file")?;
-    if env_files.is_empty() {
-        env_files.extend(discover::default_env_file(folder));
+    let is_required = !env_files.is_empty();
+    if !is_required {
+        // A directory with this name is usually a Python environment.
+        env_files.extend(Some(folder.join(DEFAULT_ENV_FILE)).filter(|path| !path.is_dir()));
     }
     let mut variables = reader.copy(scope.variables)?;
-    discover::add_variables(env_files, &mut variables, reader)?;
+    let mut found = Variables::new();
+    for path in env_files {
+        let outer = [&variables];
+        dotenv::read_env_file(&path, Format::Compose, is_required, &outer, &mut found, reader)?;
+    }
+    // The variables of the including project take precedence, also if only the cluster has them.
+    for (name, value) in found {
+        if reader.tracker.is_none_or(|it| !it.has_file_variable(&name)) {
+            variables.entry(name).or_insert(value);
+        }
+    }
     let files = files.iter().map(|path| File::read(path, reader)).collect::<Result<_>>()?;
     build(files, Scope { folder, variables: &variables, reader }, including)
 }

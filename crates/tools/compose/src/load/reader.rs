@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
+use super::tracker::{Place, Tracker};
 use super::{Variables, tree};
 use crate::mapping::Warnings;
 
@@ -25,12 +26,22 @@ const MAX_TEXT_BYTES: usize = 256 << 20;
 /// The file name that stands for standard input.
 pub const STDIN: &str = "-";
 
+/// The contents of the files that have been read, by path.
+pub type Contents = RefCell<BTreeMap<PathBuf, Vec<u8>>>;
+
 /// The state that all steps of one load share.
 pub struct Reader<'a> {
     /// What `~` stands for.
     pub home: Option<PathBuf>,
     /// See [`Loaded::relative_paths`](super::Loaded::relative_paths).
     pub relative_paths: RefCell<BTreeMap<PathBuf, String>>,
+    /// Lets several loads see the same files, even if they are pipes.
+    pub contents: Option<&'a Contents>,
+    /// Present if the project is loaded for a cluster of servers.
+    pub tracker: Option<&'a Tracker<'a>>,
+    /// Whether this is a [marked](super::marks) load.
+    pub marks: bool,
+    is_tracking: Cell<bool>,
     warnings: &'a Warnings,
     warned: RefCell<BTreeSet<String>>,
     reads: Cell<usize>,
@@ -43,12 +54,51 @@ impl<'a> Reader<'a> {
         Self {
             home,
             relative_paths: RefCell::default(),
+            contents: None,
+            tracker: None,
+            marks: false,
+            is_tracking: Cell::new(true),
             warnings,
             warned: RefCell::default(),
             reads: Cell::new(0),
             values: Cell::new(0),
             text_bytes: Cell::new(0),
         }
+    }
+
+    /// The value of a variable in the first of the `sources` that has it, unless the cluster's
+    /// value applies.
+    pub fn variable<'v>(
+        &'v self,
+        sources: &[&'v Variables],
+        name: &str,
+        has_default: bool,
+    ) -> Result<Option<&'v str>> {
+        let local = sources.iter().find_map(|source| source.get(name)).map(String::as_str);
+        match self.tracker {
+            Some(tracker) if self.is_tracking.get() => {
+                if let Place::Key { service, key, .. } = &*tracker.place.borrow() {
+                    self.spend(1, key.len() + service.as_ref().map_or(0, String::len))?;
+                }
+                Ok(tracker.resolve(name, local, has_default))
+            }
+            _ => Ok(local),
+        }
+    }
+
+    /// Says where the variables that are looked up next are used.
+    pub fn enter(&self, place: Place) {
+        if let Some(tracker) = self.tracker {
+            tracker.place.replace(place);
+        }
+    }
+
+    /// Runs a step for which the cluster's values do not count.
+    pub fn untracked<T>(&self, step: impl FnOnce() -> T) -> T {
+        let was_tracking = self.is_tracking.replace(false);
+        let result = step();
+        self.is_tracking.set(was_tracking);
+        result
     }
 
     /// Adds a warning, unless it is a duplicate.
@@ -109,6 +159,10 @@ impl<'a> Reader<'a> {
                      read the same files many times."
                 );
             }
+            if let Some(bytes) = self.contents.and_then(|it| it.borrow().get(path).cloned()) {
+                self.spend(0, bytes.len())?;
+                return Ok(bytes);
+            }
             let source: Box<dyn Read> = if path == Path::new(STDIN) {
                 Box::new(std::io::stdin())
             } else {
@@ -119,7 +173,11 @@ impl<'a> Reader<'a> {
                 bail!("the file is larger than {} MiB", MAX_FILE_BYTES >> 20);
             }
             self.spend(0, bytes.len())?;
-            to_utf8(bytes)
+            let bytes = to_utf8(bytes)?;
+            if let Some(contents) = self.contents {
+                contents.borrow_mut().insert(path.to_owned(), bytes.clone());
+            }
+            Ok(bytes)
         };
         read().with_context(|| format!("cannot read {}", show(path)))
     }
