@@ -3,9 +3,14 @@
 //! ```text
 //! start the dependencies ─▶ create the pod ─▶ attach ─▶ the node starts the container ─▶ exit code
 //! ```
+//! Only a local cluster starts the dependencies, as Docker Compose does. On servers, `servers`
+//! takes the place of that step, and leaves the deployed release alone.
 
+mod attachments;
+mod deployed;
 mod overrides;
 mod pod;
+mod servers;
 mod session;
 
 use std::fs::File;
@@ -26,14 +31,14 @@ pub(crate) use self::pod::remove_all;
 use self::pod::{OneOff, Streams};
 use crate::apply::{self, UpOptions};
 use crate::cluster::Cluster;
-use crate::command::ProjectArgs;
-use crate::load::Loaded;
+use crate::command::{ProjectArgs, print_notes};
+use crate::load::{Input, Loaded};
 use crate::names::{is_same, kind_of};
 use crate::project::Project;
 use crate::service::{Service, is_headless};
 use crate::signals::{INTERRUPTED, Signals};
 use crate::workload::Kind;
-use crate::{Warnings, images, progress, published, storage, up};
+use crate::{Warnings, images, progress, published, secrets, storage, up};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RunArgs {
@@ -46,7 +51,7 @@ pub(crate) struct RunArgs {
     /// Name of the pod
     #[arg(long)]
     name: Option<String>,
-    /// Do not start the services that this service depends on
+    /// Do not start the services that this service depends on; on servers, `run` never does
     #[arg(long)]
     no_deps: bool,
     #[command(flatten)]
@@ -96,21 +101,38 @@ impl RunArgs {
     fn timeout(&self) -> Duration {
         Duration::from_secs(self.wait_timeout)
     }
+
+    /// The project with the effect of the flags, including those that set variables.
+    fn with_all_flags(&self, loaded: &Loaded, warnings: &Warnings) -> Result<Loaded> {
+        let name = self.service();
+        let mut changed = self.overrides.apply(loaded, name, self.command(), warnings)?;
+        for (variable, value) in self.overrides.variables(&loaded.variables, warnings)? {
+            changed.document["services"][name]["environment"][variable] = value.into();
+        }
+        Ok(changed)
+    }
+}
+
+/// A one-off container that is ready to be created.
+struct Task {
+    service: Service,
+    /// Whether the project has NetworkPolicies.
+    is_isolated: bool,
+    /// The objects that exist only as long as the container's pod.
+    attachments: Vec<Value>,
 }
 
 /// Returns the container's exit code.
-pub(crate) async fn run(target: &ProjectArgs, loaded: &Loaded, args: &RunArgs) -> Result<i32> {
-    let (cluster, project) = up::plan(target, loaded, &Warnings::default()).await?;
+pub(crate) async fn run(target: &ProjectArgs, input: &Input, args: &RunArgs) -> Result<i32> {
+    let mut cluster = target.open_for(input).await?;
     let api = target.api().await?;
-    let mut one_off = convert(&cluster, loaded, args)?;
-    let is_isolated = project.shared.iter().any(is_policy);
-    let mut service = {
-        let _diverted = DivertedStdout::new(args.quiet)?;
-        prepare(&cluster, &api, project, &mut one_off, args).await?
-    };
-    if one_off.storage.volumes_from.get(args.service()).is_some_and(|it| !it.is_empty()) {
-        let existing = target.open_loaded(loaded).await?.existing;
-        storage::inherit_for_one_off(&mut service, &one_off.storage, &existing)?;
+    let task;
+    if secrets::is_on_servers(&cluster).await? {
+        let _diverted = DivertedStdout::new(false)?;
+        up::name_cluster(&target.kubeconfig, &cluster).await?;
+        task = servers::prepare(&mut cluster, input, args).await?;
+    } else {
+        (cluster, task) = prepare_locally(target, &api, input, args).await?;
     }
     let streams = Streams {
         is_attached: !args.detach,
@@ -118,9 +140,9 @@ pub(crate) async fn run(target: &ProjectArgs, loaded: &Loaded, args: &RunArgs) -
         tty: !args.no_tty && stdin().is_terminal() && stdout().is_terminal(),
     };
     let mut signals = Signals::new()?;
-    let pod = OneOff::create(&cluster, &service, args.name.as_deref(), streams).await?;
+    let pod = OneOff::create(&cluster, &task, args.name.as_deref(), streams).await?;
     let starting = async {
-        pod.publish(&service, is_isolated).await?;
+        pod.publish(&task.service, task.is_isolated).await?;
         session::start(&pod, &api, streams, args.timeout()).await
     };
     let started = tokio::select! {
@@ -152,11 +174,40 @@ fn is_policy(object: &Value) -> bool {
     kind_of(object) == "NetworkPolicy"
 }
 
-/// The project with only the one-off container, to which the flags have been applied.
-fn convert(cluster: &Cluster, loaded: &Loaded, args: &RunArgs) -> Result<Project> {
+/// Prepares the container on a local cluster, and starts its dependencies.
+async fn prepare_locally(
+    target: &ProjectArgs,
+    api: &ApiClient,
+    input: &Input,
+    args: &RunArgs,
+) -> Result<(Cluster, Task)> {
+    let warnings = Warnings::default();
+    let loaded = &input.load(None, &warnings)?;
+    print_notes(warnings);
+    let (cluster, project) = up::plan(target, loaded, &Warnings::default()).await?;
+    let mut one_off = convert(&cluster, args, |warnings| args.with_all_flags(loaded, warnings))?;
+    let is_isolated = project.shared.iter().any(is_policy);
+    let mut service = {
+        let _diverted = DivertedStdout::new(args.quiet)?;
+        prepare(&cluster, api, project, &mut one_off, args).await?
+    };
+    if one_off.storage.volumes_from.get(args.service()).is_some_and(|it| !it.is_empty()) {
+        let existing = target.open_loaded(loaded).await?.existing;
+        storage::inherit_for_one_off(&mut service, &one_off.storage, &existing)?;
+    }
+    Ok((cluster, Task { service, is_isolated, attachments: Vec::new() }))
+}
+
+/// The project with only the one-off container. `with_flags` returns the loaded project, to which
+/// the flags have been applied.
+fn convert(
+    cluster: &Cluster,
+    args: &RunArgs,
+    with_flags: impl FnOnce(&Warnings) -> Result<Loaded>,
+) -> Result<Project> {
     let name = args.service();
     let warnings = Warnings::default();
-    let changed = args.overrides.apply(loaded, name, args.command(), &warnings)?;
+    let changed = with_flags(&warnings)?;
     let mut project = crate::convert(changed, &cluster.existing, &warnings)?;
     project.select(&[name.to_owned()], false);
     let prefix = format!("services.{name}.");

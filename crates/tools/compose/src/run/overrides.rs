@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use kontiki_client::json::items;
 use serde_json::{Map, Value, json};
 
-use crate::load::{self, Loaded};
+use crate::load::{self, Loaded, Variables};
 use crate::mapping::{Warnings, append};
 use crate::networks::host_of;
 
@@ -15,7 +15,7 @@ use crate::networks::host_of;
 pub(super) struct Overrides {
     /// Replace the image's entry point
     #[arg(long, value_name = "COMMAND")]
-    entrypoint: Option<String>,
+    pub entrypoint: Option<String>,
     /// Set a variable; repeatable
     #[arg(short, long, value_name = "NAME=VALUE")]
     env: Vec<String>,
@@ -27,7 +27,7 @@ pub(super) struct Overrides {
     label: Vec<String>,
     /// User to run as
     #[arg(short, long, value_name = "USER[:GROUP]")]
-    user: Option<String>,
+    pub user: Option<String>,
     /// Directory to run in
     #[arg(short, long, value_name = "DIR")]
     workdir: Option<String>,
@@ -39,7 +39,7 @@ pub(super) struct Overrides {
     publish: Vec<String>,
     /// Publish the service's ports
     #[arg(short = 'P', long, conflicts_with = "publish")]
-    service_ports: bool,
+    pub service_ports: bool,
     /// Add a capability; repeatable
     #[arg(long, value_name = "NAME")]
     cap_add: Vec<String>,
@@ -49,7 +49,26 @@ pub(super) struct Overrides {
 }
 
 impl Overrides {
-    /// The project in which the service `name` is the one-off container.
+    /// The variables that the flags set. A name alone passes on its value in `outer`, if any.
+    pub fn variables(&self, outer: &Variables, warnings: &Warnings) -> Result<Variables> {
+        let mut variables = load::read_env_files(&self.env_from_file, outer, warnings)?;
+        for entry in &self.env {
+            let inherited = || Some((entry.as_str(), outer.get(entry)?.as_str()));
+            if let Some((variable, value)) = entry.split_once('=').or_else(inherited) {
+                variables.insert(variable.to_owned(), value.to_owned());
+            }
+        }
+        Ok(variables)
+    }
+
+    /// The part of each `--volume` before the first colon, if that can be the key of a volume.
+    pub fn volume_sources(&self) -> impl Iterator<Item = &str> {
+        let sources = self.volume.iter().filter_map(|it| Some(it.split_once(':')?.0));
+        sources.filter(|it| it.starts_with(|c: char| c.is_ascii_alphanumeric()))
+    }
+
+    /// The project in which the service `name` is the one-off container. It lacks the
+    /// [`variables`](Self::variables).
     pub fn apply(
         &self,
         loaded: &Loaded,
@@ -75,16 +94,6 @@ impl Overrides {
         for (key, value) in [("user", &self.user), ("working_dir", &self.workdir)] {
             if let Some(value) = value {
                 service[key] = value.as_str().into();
-            }
-        }
-        for (variable, value) in load::read_env_files(&self.env_from_file, loaded, warnings)? {
-            service["environment"][variable] = value.into();
-        }
-        for entry in &self.env {
-            // A name alone passes on the project's value, if there is one.
-            let inherited = || Some((entry.as_str(), loaded.variables.get(entry)?.as_str()));
-            if let Some((variable, value)) = entry.split_once('=').or_else(inherited) {
-                service["environment"][variable] = value.into();
             }
         }
         for entry in &self.label {

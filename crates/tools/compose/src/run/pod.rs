@@ -12,9 +12,10 @@ use kontiki_client::json::items;
 use kontiki_client::typed::{self, Decode as _};
 use kontiki_io::output;
 use kontiki_pod_options::{LIFECYCLE_ANNOTATION, POD_ANNOTATION};
-use serde_json::json;
+use serde_json::{Value, json};
 
-use crate::apply::STOP_MARGIN;
+use super::Task;
+use crate::apply::{self, STOP_MARGIN};
 use crate::cluster::Cluster;
 use crate::fields::{labels, selector, set_annotation, set_label};
 use crate::isolation;
@@ -45,13 +46,37 @@ pub(super) struct OneOff<'a> {
 impl<'a> OneOff<'a> {
     pub async fn create(
         cluster: &'a Cluster,
-        service: &Service,
+        task: &Task,
         name: Option<&str>,
         streams: Streams,
     ) -> Result<Self> {
+        let service = &task.service;
         let name = name.map_or_else(|| random_name(&cluster.project, &service.name), names::name);
         ensure!(!name.is_empty(), "invalid --name: expected letters or digits");
         let pod = to_pod(&service.workload, &name, streams)?;
+        let created = Self::create_objects(cluster, name, &pod, &task.attachments).await;
+        if created.is_err() {
+            for object in &task.attachments {
+                // The first error is the one to report, and `down` removes what stays.
+                let _ = apply::delete(cluster, object).await;
+            }
+        }
+        created
+    }
+
+    /// Creates the attachments before the pod, which cannot start without them. Then makes the pod
+    /// their owner.
+    async fn create_objects(
+        cluster: &'a Cluster,
+        name: String,
+        pod: &Pod,
+        attachments: &[Value],
+    ) -> Result<Self> {
+        for object in attachments {
+            let mut object = object.clone();
+            object["metadata"]["labels"] = json!({PART_OF: cluster.existing.label, ONE_OFF: name});
+            cluster.objects.apply(&object, &cluster.namespace).await?;
+        }
         let path = collection(cluster, "pods");
         let response = cluster.objects.send("POST", &path, Some(&json!(pod))).await?;
         if response.code == 409 {
@@ -62,7 +87,13 @@ impl<'a> OneOff<'a> {
             );
         }
         let created = response.json().context("failed to create the container's pod")?;
-        Ok(Self { cluster, name, created: Pod::decode(&created)? })
+        let one_off = Self { cluster, name, created: Pod::decode(&created)? };
+        let owners = one_off.owned_metadata("").owner_references;
+        let patch = json!({"metadata": {"ownerReferences": owners}});
+        for object in attachments {
+            cluster.objects.send("PATCH", &cluster.path(object)?, Some(&patch)).await?.check()?;
+        }
+        Ok(one_off)
     }
 
     pub fn uid(&self) -> &str {
@@ -147,7 +178,11 @@ impl<'a> OneOff<'a> {
 
 /// Deletes all one-off containers of a project, and returns the number of their objects.
 pub(crate) async fn remove_all(cluster: &Cluster) -> Result<usize> {
-    Ok(delete(cluster, "services", ONE_OFF).await? + delete(cluster, "pods", ONE_OFF).await?)
+    let mut n_deleted = 0;
+    for resource in ["services", "pods", "secrets", "configmaps"] {
+        n_deleted += delete(cluster, resource, ONE_OFF).await?;
+    }
+    Ok(n_deleted)
 }
 
 fn collection(cluster: &Cluster, resource: &str) -> String {
@@ -223,7 +258,6 @@ fn to_pod(workload: &Workload, name: &str, streams: Streams) -> Result<Pod> {
 #[cfg(test)]
 mod tests {
     use kontiki_client::json::text;
-    use serde_json::Value;
 
     use super::*;
     use crate::cluster::Existing;
@@ -248,7 +282,7 @@ volumes: {data: {}, backup: {}}",
         );
         let args = parse_flags::<RunArgs>(words);
         let warnings = Warnings::default();
-        let changed = args.overrides.apply(&loaded, args.service(), args.command(), &warnings);
+        let changed = args.with_all_flags(&loaded, &warnings);
         let existing = Existing::new("shop", "shop", Vec::new()).unwrap();
         let project = crate::convert(changed.unwrap(), &existing, &warnings).unwrap();
         let service = project.services.into_iter().find(|it| it.name == args.service()).unwrap();
