@@ -17,6 +17,7 @@ mod compose_data;
 mod compose_domains;
 mod compose_habits;
 mod compose_images;
+mod compose_secrets;
 mod containers;
 mod cron;
 mod csi;

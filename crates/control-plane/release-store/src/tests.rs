@@ -7,6 +7,7 @@ use kontiki_apiserver::testing::{MemoryStore, admin, create, server_over};
 use kontiki_apiserver::{ApiServer, Context, User};
 use kontiki_base::resources::{NAMESPACES, SECRETS};
 use kontiki_base::status::{Reason, Status};
+use kontiki_base::task::{TaskKind, spawn};
 use kontiki_releases::{
     Beginning, Collection, Commit, Ending, Image, LEASE, List, Outcome, Progress, Release, Reply,
     Request, Stage, Step, Supervision,
@@ -112,7 +113,7 @@ impl Cluster {
             seen.lock().unwrap().push(takeover);
             Box::pin(async move { if fails { Err("no rights".to_owned()) } else { Ok(()) } })
         });
-        tokio::spawn(supervise(self.store.clone(), resume));
+        spawn(TaskKind::Housekeeping, supervise(self.store.clone(), resume));
         taken
     }
 }

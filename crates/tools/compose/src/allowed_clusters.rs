@@ -11,8 +11,9 @@ use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_client::safeguards::{self, Pin};
 use serde_json::Value;
 
-use crate::load::{self, Loaded, Options};
-use crate::mapping::Warnings;
+use crate::cluster::Cluster;
+use crate::load::{self, Input, Loaded, Options};
+use crate::secrets;
 
 pub const KEY: &str = "x-clusters";
 
@@ -44,16 +45,20 @@ impl PinCheck {
         Ok(())
     }
 
-    /// Like [`Self::check`], for a command that needs no Compose file because it was given the
-    /// project's name. Such a command also works with a file that cannot be loaded, unless that
-    /// file has pins.
-    pub async fn check_files(&self, kubeconfig: &KubeconfigArgs, options: &Options) -> Result<()> {
+    /// Like [`Self::check`], for a command that may not need the Compose file. Such a command also
+    /// works with a file that cannot be loaded, unless that file has pins.
+    pub async fn check_files(
+        &self,
+        kubeconfig: &KubeconfigArgs,
+        cluster: &Cluster,
+        input: &Input,
+    ) -> Result<()> {
         if !self.applies(kubeconfig)? {
             return Ok(());
         }
-        match crate::load(options, &Warnings::default()) {
+        match secrets::load_names(cluster, input).await {
             Ok(file) => self.check(kubeconfig, &file).await,
-            Err(error) if mentions_key(options) => Err(error.context(format!(
+            Err(error) if mentions_key(input.options()) => Err(error.context(format!(
                 "nothing was changed, because the Compose file has {KEY} and cannot be loaded"
             ))),
             Err(_) => Ok(()),

@@ -36,7 +36,7 @@ use crate::{published, security};
 const RESTARTED: &str = "kontiki.io/compose-restarted";
 /// A workload annotation with a hash of the fields whose change needs new pods. For a Job these are
 /// the whole spec, and for other workloads the pod template.
-const SPEC_HASH: &str = "kontiki.io/compose-hash";
+pub(crate) const SPEC_HASH: &str = "kontiki.io/compose-hash";
 
 pub struct UpOptions {
     /// Whether to wait until every service is healthy or has completed.
@@ -244,6 +244,9 @@ async fn apply_workload(
 
 /// The value of [`SPEC_HASH`].
 pub(crate) fn spec_hash(workload: &Workload) -> String {
+    if let Some(hash) = crate::secrets::spec_hash(workload) {
+        return hash;
+    }
     // A `Value` has sorted keys, so the hash does not depend on the order of the types' fields.
     let hashed = match &workload.kind {
         Kind::Job(spec, _) => json!(spec),
@@ -288,7 +291,7 @@ async fn get_own(cluster: &Cluster, object: &Value) -> Result<Option<Value>> {
 }
 
 /// Applies an object that is not a workload.
-async fn apply(cluster: &Cluster, object: &Value, options: &UpOptions) -> Result<Value> {
+pub(crate) async fn apply(cluster: &Cluster, object: &Value, options: &UpOptions) -> Result<Value> {
     match get_own(cluster, object).await? {
         Some(found) if Meta::new(&found).is_deleting() => {
             replace(cluster, object, options.timeout).await?;

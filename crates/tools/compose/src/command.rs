@@ -1,21 +1,18 @@
 //! Defines the flags of `kontiki compose`, and dispatches to its subcommands.
 
+mod project_args;
+
 use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::{Result, bail};
 use futures::future::LocalBoxFuture;
-use kontiki_actions::release::{Lock, MAX_OUTAGE};
-use kontiki_client::api::ApiClient;
-use kontiki_client::kubeconfig::KubeconfigArgs;
-use kontiki_client::objects::ObjectClient;
-use kontiki_client::safeguards::ConfirmArgs;
-use kontiki_client::secrets;
+use kontiki_client::secrets::masked;
 use kontiki_io::format::FormatArgs;
 use kontiki_io::output;
 
+pub(crate) use self::project_args::ProjectArgs;
 use crate::allowed_clusters::PinCheck;
 use crate::build::{self, BuildArgs};
 use crate::cluster::{Cluster, Existing};
@@ -24,14 +21,16 @@ use crate::cp::{self, CpArgs};
 use crate::domains::maintenance::{self, MaintenanceArgs};
 use crate::down::{self, DownArgs};
 use crate::lifecycle::{self, RestartArgs, StartArgs, StopArgs};
+use crate::load::Input;
 use crate::ls::{self, LsArgs};
 use crate::pull::{self, PullArgs};
-use crate::releases::{self, LockArgs, ReleasesArgs, UndoArgs};
+use crate::releases::{self, ReleasesArgs, UndoArgs};
 use crate::rm::{self, RmArgs};
 use crate::run::{self, RunArgs};
+use crate::secrets::command::SecretArgs;
 use crate::up::{self, UpArgs};
 use crate::watch::{self, WatchArgs};
-use crate::{Loaded, NoFile, Options, Warnings, domains, exec, logs, ps};
+use crate::{Loaded, Options, Warnings, exec, logs, ps, secrets};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -74,31 +73,6 @@ struct Named<T: clap::Args> {
     args: T,
 }
 
-#[derive(Debug, clap::Args)]
-pub(crate) struct ProjectArgs {
-    /// Project name [default: the name in the file, or the directory's name]
-    #[arg(long, global = true, value_name = "NAME")]
-    project_name: Option<String>,
-    /// Directory that relative paths start from [default: that of the first file]
-    #[arg(long, global = true, value_name = "DIR")]
-    project_directory: Option<PathBuf>,
-    /// File with variables for interpolation; repeatable [default: .env]
-    #[arg(long, global = true, value_name = "FILE")]
-    env_file: Vec<PathBuf>,
-    /// Include the services of this profile
-    #[arg(long, global = true)]
-    profile: Vec<String>,
-    /// Namespace of the objects [default: the context's]
-    #[arg(short, long, global = true)]
-    namespace: Option<String>,
-    #[command(flatten)]
-    pub kubeconfig: KubeconfigArgs,
-    #[command(flatten)]
-    pub confirm: ConfirmArgs,
-    #[arg(skip)]
-    pub pins: PinCheck,
-}
-
 #[derive(Debug, clap::Subcommand)]
 enum Action {
     /// Create or update the services in dependency order, and remove those no longer in the file
@@ -119,6 +93,8 @@ enum Action {
     Exec(Named<ExecArgs>),
     /// Run a command in a new container of a service
     Run(RunArgs),
+    /// List, set and remove the values that a cluster of servers keeps for the project
+    Secret(SecretArgs),
     /// Copy files between this machine and containers
     Cp(Named<CpArgs>),
     /// Stop services without removing them
@@ -164,6 +140,7 @@ impl Action {
             | Self::Pull(Named { short_project_name, .. })
             | Self::Config(Named { short_project_name, .. })
             | Self::Convert(Named { short_project_name, .. }) => short_project_name.clone(),
+            Self::Secret(args) => args.project.clone(),
             Self::Run(_) | Self::Ls(_) => None,
         }
     }
@@ -279,15 +256,20 @@ async fn run_action(args: Args) -> Result<i32> {
     match action {
         Action::Up(Named { mut args, .. }) => {
             options.files.append(&mut args.files.file);
-            let mut loaded = load(options, &args.services)?;
+            let mut loaded = project.load(options, &args.services).await?;
             args.scale.apply(&mut loaded)?;
             return up::run(&project, &loaded, &args).await;
         }
         Action::Run(args) => {
-            return run::run(&project, &load(options, &[args.service().to_owned()])?, &args).await;
+            options.services = vec![args.service().to_owned()];
+            return run::run(&project, &Input::new(options), &args).await;
+        }
+        Action::Secret(args) => {
+            secrets::command::run(&project, &project.find(&options).await?, args).await?
         }
         Action::Watch(Named { args, .. }) => {
-            return watch::run(&project, &load(options, &args.services)?, &args).await;
+            let loaded = project.load(options, &args.services).await?;
+            return watch::run(&project, &loaded, &args).await;
         }
         Action::Exec(Named { args, .. }) => return execute(&project, &options, args).await,
         Action::Convert(Named { args, .. }) => {
@@ -300,7 +282,7 @@ async fn run_action(args: Args) -> Result<i32> {
         }
         Action::Releases(Named { args, .. }) => {
             let (objects, namespace) = project.connect().await?;
-            let (name, _) = project.name(&options)?;
+            let (name, _) = project.names(&Input::new(options))?;
             releases::print(&objects, &namespace, Some(&name), &args).await?;
         }
         Action::Undo(Named { args, .. }) => {
@@ -341,7 +323,7 @@ async fn run_action(args: Args) -> Result<i32> {
             build::run_locally(&load(options, &args.services)?, &args).await?
         }
         Action::Pull(Named { args, .. }) => {
-            let loaded = load(options, &args.services)?;
+            let loaded = project.load(options, &args.services).await?;
             let cluster = project.open_loaded(&loaded).await?;
             pull::run(&cluster, &project.api().await?, loaded, &args).await?;
         }
@@ -356,83 +338,6 @@ fn load(options: Options, services: &[String]) -> Result<Loaded> {
     let loaded = crate::load(&Options { services: services.to_vec(), ..options }, &warnings)?;
     print_notes(warnings);
     Ok(loaded)
-}
-
-impl ProjectArgs {
-    pub async fn api(&self) -> Result<ApiClient> {
-        self.kubeconfig.api_client().await
-    }
-
-    /// Reads the project's objects as they are now.
-    pub async fn open_loaded(&self, loaded: &Loaded) -> Result<Cluster> {
-        self.pins.check(&self.kubeconfig, loaded).await?;
-        self.open(&loaded.name, &loaded.former_name).await
-    }
-
-    /// Returns a client, and the namespace of the projects.
-    pub async fn connect(&self) -> Result<(ObjectClient, String)> {
-        let objects = ObjectClient::connect(&self.kubeconfig).await?;
-        let namespace = self.namespace.clone().unwrap_or_else(|| objects.namespace.clone());
-        Ok((objects, namespace))
-    }
-
-    pub async fn open(&self, name: &str, former_name: &str) -> Result<Cluster> {
-        let (objects, namespace) = self.connect().await?;
-        Cluster::open(objects, &self.kubeconfig.server()?, namespace, name, former_name).await
-    }
-
-    /// The project name from the command line. An empty name counts as none: earlier versions
-    /// recorded no name, so it would match all of their projects.
-    pub fn given_name(&self) -> Option<&str> {
-        self.project_name.as_deref().filter(|it| !it.is_empty())
-    }
-
-    /// Opens a running project. The Compose file is only read to find the project's name.
-    pub async fn find(&self, options: &Options) -> Result<Cluster> {
-        Ok(self.find_with_file(options).await?.0)
-    }
-
-    /// Like [`Self::find`], and also returns the Compose file if the name came from it.
-    async fn find_with_file(&self, options: &Options) -> Result<(Cluster, Option<Loaded>)> {
-        if self.given_name().is_some() {
-            self.pins.check_files(&self.kubeconfig, options).await?;
-        }
-        match self.name(options)? {
-            (_, Some(file)) => Ok((self.open_loaded(&file).await?, Some(file))),
-            (name, None) => Ok((self.open(&name, &name).await?, None)),
-        }
-    }
-
-    /// The name of the project, and the Compose file if the name came from it.
-    fn name(&self, options: &Options) -> Result<(String, Option<Loaded>)> {
-        if let Some(name) = self.given_name() {
-            return Ok((name.to_owned(), None));
-        }
-        let from_environment = std::env::var("COMPOSE_PROJECT_NAME").ok();
-        match (crate::load(options, &Warnings::default()), from_environment) {
-            (Ok(file), _) => Ok((file.name.clone(), Some(file))),
-            (Err(error), Some(name)) if error.is::<NoFile>() && !name.is_empty() => {
-                Ok((name, None))
-            }
-            (Err(error), _) => Err(error),
-        }
-    }
-
-    /// Takes the lock of a project for a command that makes no release.
-    pub async fn lock(&self, cluster: &Cluster, command: &str, args: LockArgs) -> Result<Lock> {
-        let is_local = domains::is_local_cluster(cluster).await?;
-        let patience = if is_local { Duration::ZERO } else { MAX_OUTAGE };
-        args.lock(&self.kubeconfig, cluster.release_project(), command, patience).await
-    }
-
-    /// Reads a project again now that its lock is held. Writes to the result need that lock.
-    pub(crate) async fn reopen(&self, cluster: &Cluster, lock: &Lock) -> Result<Cluster> {
-        let server = self.kubeconfig.server()?;
-        let namespace = cluster.namespace.clone();
-        // A project of an earlier version is found by the label that it turned out to have.
-        let former_name = &cluster.existing.label;
-        Cluster::open(lock.client().await?, &server, namespace, &cluster.project, former_name).await
-    }
 }
 
 pub(crate) fn print_notes(warnings: Warnings) {
@@ -455,7 +360,7 @@ fn convert(options: &Options, show_secrets: bool) -> Result<()> {
     print_notes(warnings);
     // Redirected output is going to be applied, and masked values would overwrite the real ones.
     if !show_secrets && std::io::stdout().is_terminal() {
-        project.shared = project.shared.iter().map(secrets::masked).collect();
+        project.shared = project.shared.iter().map(masked).collect();
     }
     output::document(&project.to_yaml()?);
     Ok(())

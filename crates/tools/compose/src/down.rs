@@ -4,9 +4,10 @@ use anyhow::{Result, ensure};
 
 use crate::cluster::Cluster;
 use crate::command::{Files, ProjectArgs};
+use crate::load::Input;
 use crate::names::is_same;
 use crate::releases::{self, LockArgs};
-use crate::{Loaded, NoFile, Options, Warnings, apply, data_loss, origin, run};
+use crate::{Loaded, NoFile, Options, apply, data_loss, origin, run, secrets};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct DownArgs {
@@ -23,8 +24,10 @@ pub(crate) struct DownArgs {
 }
 
 pub(crate) async fn run(project: &ProjectArgs, options: &Options, args: &DownArgs) -> Result<()> {
+    let input = Input::new(options.clone());
+    let mut cluster = project.open_for(&input).await?;
     let needs_file = args.volumes || project.given_name().is_none();
-    let file = needs_file.then(|| crate::load(options, &Warnings::default()));
+    let file = if needs_file { Some(secrets::load_names(&cluster, &input).await) } else { None };
     let file = match file.transpose() {
         // With a project name, no file is needed. An unreadable file is an error, because it may
         // mark volumes as external.
@@ -32,14 +35,6 @@ pub(crate) async fn run(project: &ProjectArgs, options: &Options, args: &DownArg
         file => file?,
     };
     let file = file.as_ref();
-    if let Some(file) = file {
-        project.pins.check(&project.kubeconfig, file).await?;
-    }
-    let mut cluster = match (file, project.given_name()) {
-        // Standard input can only be read once.
-        (Some(file), None) => project.open_loaded(file).await?,
-        _ => project.find(options).await?,
-    };
     // With `-p`, the file in this directory may belong to another project.
     let own_file = if args.remove_orphans || project.given_name().is_some() { None } else { file };
     let mut spared = cluster.existing.own.clone();
@@ -75,5 +70,10 @@ pub(crate) async fn run(project: &ProjectArgs, options: &Options, args: &DownArg
 }
 
 fn lost_data(cluster: &Cluster, args: &DownArgs, file: Option<&Loaded>) -> Vec<String> {
-    data_loss::volumes(cluster, &apply::removed_by_down(cluster, args.volumes, file))
+    let objects = apply::removed_by_down(cluster, args.volumes, file);
+    let mut data = data_loss::volumes(cluster, &objects);
+    if objects.iter().any(|it| secrets::is_store(it)) {
+        data.push("the stored values of the project's variables".to_owned());
+    }
+    data
 }

@@ -53,6 +53,14 @@ enum PullPolicy {
 impl ImageArgs {
     pub const REBUILD: Self = Self { build: true, no_build: false, pull: None };
 
+    pub fn builds(self) -> bool {
+        self.build
+    }
+
+    pub fn always_pulls(self) -> bool {
+        self.pull == Some(PullPolicy::Always)
+    }
+
     /// Turns `--pull` into the `imagePullPolicy` of the containers, and returns the remaining
     /// flags. This is meant for the one-off containers of `compose run`. For a service, the changed
     /// policy causes a rollout.

@@ -48,6 +48,7 @@ pub mod rm;
 mod run;
 mod scale;
 mod schedule;
+mod secrets;
 mod security;
 mod service;
 mod shared;

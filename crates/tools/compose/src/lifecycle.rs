@@ -24,7 +24,7 @@ use crate::releases::LockArgs;
 use crate::service::Condition;
 use crate::up::WAIT_SECONDS;
 use crate::workload::{Record, Workload};
-use crate::{domains, origin};
+use crate::{origin, secrets};
 
 /// Shorter than the interval of other waits, because a restart only takes a moment.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -164,7 +164,7 @@ pub async fn restart(cluster: &Cluster, file: Option<&Loaded>, args: &RestartArg
     let request = Request::Restart { grace_s: grace_seconds(args.timeout) };
     let timeout = wait_timeout(args.wait_timeout);
     let mut targets = targets(cluster, &services);
-    if !domains::is_local_cluster(cluster).await? {
+    if secrets::is_on_servers(cluster).await? {
         apply::wait_for_migrations(cluster, timeout).await?;
         for target in targets.iter_mut().filter(|it| apply::has_rolling_updates(it.workload)) {
             target.is_rolled = true;

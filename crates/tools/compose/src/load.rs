@@ -196,6 +196,10 @@ impl Input {
         input
     }
 
+    pub fn options(&self) -> &Options {
+        &self.options
+    }
+
     fn environment(&self) -> Variables {
         self.options.environment.clone().unwrap_or_else(process_environment)
     }

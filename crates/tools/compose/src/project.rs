@@ -85,6 +85,7 @@ impl Project {
                 self.untouched.extend(service.record.services.into_keys());
             }
         }
+        crate::secrets::drop_unselected(self);
     }
 }
 

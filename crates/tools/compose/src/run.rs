@@ -129,7 +129,6 @@ pub(crate) async fn run(target: &ProjectArgs, input: &Input, args: &RunArgs) -> 
     let task;
     if secrets::is_on_servers(&cluster).await? {
         let _diverted = DivertedStdout::new(false)?;
-        up::name_cluster(&target.kubeconfig, &cluster).await?;
         task = servers::prepare(&mut cluster, input, args).await?;
     } else {
         (cluster, task) = prepare_locally(target, &api, input, args).await?;

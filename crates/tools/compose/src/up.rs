@@ -18,7 +18,7 @@ use crate::load::Loaded;
 use crate::project::Project;
 use crate::releases::{self, LockArgs};
 use crate::storage::{self, StorageArgs};
-use crate::{Warnings, domains, images, pull};
+use crate::{Warnings, domains, images, pull, secrets};
 
 /// The default limit for each wait for a service.
 pub(crate) const WAIT_SECONDS: u64 = 300;
@@ -86,10 +86,10 @@ async fn start(target: &ProjectArgs, loaded: &Loaded, args: &UpArgs) -> Result<(
     }
     let on_failure = if args.rollback_on_failure {
         OnFailure::RollBack
-    } else if domains::is_local_cluster(&cluster).await? {
-        OnFailure::Leave
-    } else {
+    } else if secrets::is_on_servers(&cluster).await? {
         OnFailure::Keep
+    } else {
+        OnFailure::Leave
     };
     let patience = if on_failure == OnFailure::Leave { Duration::ZERO } else { MAX_OUTAGE };
     let project = cluster.release_project();
@@ -138,6 +138,7 @@ async fn deploy(
         project.storage.foreign.clear();
     }
     let api = target.api().await?;
+    secrets::announce(&cluster, &api, &project).await?;
     let timeout = Duration::from_secs(args.timeout);
     domains::prepare(&cluster, &mut project).await?;
     if args.force_recreate || args.storage.renew_anon_volumes {
@@ -163,6 +164,7 @@ async fn deploy(
     storage::prepare(&cluster, &api, &mut project, &request).await?;
     let source = (&mut project, loaded.folder.as_path());
     release::up(target, (lock, on_failure), &mut cluster, source, options).await?;
+    secrets::finish(&cluster, &project).await;
     Ok((cluster, project))
 }
 
@@ -173,7 +175,7 @@ pub(crate) async fn plan(
     warnings: &Warnings,
 ) -> Result<(Cluster, Project)> {
     let mut cluster = target.open_loaded(loaded).await?;
-    let mut project = storage::convert_for(&mut cluster, loaded, warnings).await?;
+    let mut project = secrets::convert_for(&mut cluster, loaded, warnings).await?;
     pull::annotate(&mut project, &cluster.existing);
     Ok((cluster, project))
 }

@@ -26,14 +26,13 @@ use self::sync::Files;
 use crate::apply::{self, UpOptions};
 use crate::cluster::{Cluster, Replica};
 use crate::command::{ProjectArgs, print_notes};
-use crate::domains;
 use crate::images::{self, ImageArgs};
 use crate::lifecycle::{self, RestartArgs};
 use crate::load::Loaded;
 use crate::project::Project;
 use crate::releases::LockArgs;
 use crate::signals::{INTERRUPTED, Signals};
-use crate::{Warnings, exec, up};
+use crate::{Warnings, exec, secrets, up};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct WatchArgs {
@@ -207,7 +206,7 @@ impl<'a> Watcher<'a> {
     async fn apply(&self, prepare: impl Future<Output = Result<(Cluster, Project)>>) -> Result<()> {
         let prepare = Box::pin(prepare);
         let cluster = self.target.open_loaded(self.loaded).await?;
-        if domains::is_local_cluster(&cluster).await? {
+        if !secrets::is_on_servers(&cluster).await? {
             let (cluster, mut project) = prepare.await?;
             return apply::up(&cluster, &mut project, &up_options()).await;
         }

@@ -197,6 +197,7 @@ impl Workload {
     }
 
     /// The names of the objects of `kind` that the pods mount: ConfigMaps, Secrets, or else claims.
+    /// A Secret that a container imports as its environment counts too.
     pub fn mounted(&self, kind: &str) -> BTreeSet<&str> {
         let name_in: fn(&Volume) -> Option<&str> = match kind {
             "ConfigMap" => |it| Some(&it.config_map.as_ref()?.name),
@@ -204,7 +205,12 @@ impl Workload {
             _ => |it| Some(&it.persistent_volume_claim.as_ref()?.claim_name),
         };
         let volumes = self.pod_spec().into_iter().flat_map(|it| it.volumes.or_empty());
-        volumes.filter_map(name_in).collect()
+        let mut names: BTreeSet<&str> = volumes.filter_map(name_in).collect();
+        if kind == "Secret" {
+            let imported = self.containers().iter().flat_map(|it| it.env_from.or_empty());
+            names.extend(imported.filter_map(|it| Some(it.secret_ref.as_ref()?.name.as_str())));
+        }
+        names
     }
 
     /// The paths of its `hostPath` volumes.

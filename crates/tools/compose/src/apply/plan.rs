@@ -181,7 +181,9 @@ pub fn compare(stored: &Value, new: &Value) -> Change {
     let mut differences = between(&planned(stored), &planned(new));
     let action = if differences.is_empty() { Action::Unchanged } else { Action::Update };
     let is_internal = |it: &Difference| {
-        [SPEC_HASH, FILE_VERSIONS, RECORD].iter().any(|key| it.path.ends_with(&format!("[{key}]")))
+        [SPEC_HASH, FILE_VERSIONS, RECORD, crate::secrets::RECIPE]
+            .iter()
+            .any(|key| it.path.ends_with(&format!("[{key}]")))
     };
     differences.retain(|it| !is_internal(it));
     if secrets::is_secret(stored) {

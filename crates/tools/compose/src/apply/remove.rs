@@ -33,7 +33,7 @@ pub fn removed_by_down<'a>(
     let volumes = file.map_or(&Value::Null, |file| &file.volumes);
     let external = external_claims(volumes, &cluster.existing.label);
     let is_kept = |it: &Value| {
-        (kind_of(it) == CLAIM || pins::is_record(it))
+        (kind_of(it) == CLAIM || pins::is_record(it) || crate::secrets::is_store(it))
             && !is_anonymous(it)
             && (!with_volumes || external.contains(name_of(it)))
     };
@@ -113,7 +113,9 @@ pub fn find_outdated<'a>(
             it.mounted(kind_of(object)).contains(name_of(object))
                 || foreign.contains(it.label(NAME)) && it.may_need(object)
         };
-        pins::is_record(object) || label_of(object, NAME).is_empty() && workloads.iter().any(needs)
+        pins::is_record(object)
+            || crate::secrets::is_store(object)
+            || label_of(object, NAME).is_empty() && workloads.iter().any(needs)
     };
     let is_outdated =
         |it: &&Value| !is_wanted(it) && !is_left_alone(label_of(it, NAME)) && !is_needed(it);

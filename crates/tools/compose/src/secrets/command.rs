@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use kontiki_actions::release::records::current;
+use kontiki_actions::release::{Lock, OnFailure, Release, Scope};
 use kontiki_io::format::FormatArgs;
 use kontiki_io::output::{self, single_line};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
@@ -21,7 +23,9 @@ use crate::load::stored::Source;
 use crate::load::tracker::AMBIENT;
 use crate::load::{self, Variables};
 use crate::mapping::Warnings;
-use crate::up::{self, WAIT_SECONDS};
+use crate::releases::{self, LockArgs};
+use crate::up::WAIT_SECONDS;
+use crate::up::release::announce;
 use crate::workload::Record;
 
 /// Linux passes at most 128 KiB to a program in one variable, including its name.
@@ -88,6 +92,11 @@ struct CommonArgs {
     /// Seconds to wait for each service
     #[arg(long, default_value_t = WAIT_SECONDS)]
     timeout: u64,
+    /// Restore the previous values if a service does not become healthy
+    #[arg(long)]
+    rollback_on_failure: bool,
+    #[command(flatten)]
+    lock: LockArgs,
 }
 
 pub async fn run(target: &ProjectArgs, cluster: &Cluster, args: SecretArgs) -> Result<()> {
@@ -97,12 +106,8 @@ pub async fn run(target: &ProjectArgs, cluster: &Cluster, args: SecretArgs) -> R
     );
     let (operation, common) = match args.action {
         Action::List { output } => return print(&list(&cluster.existing)?, output),
-        Action::Set(args) => {
-            up::name_cluster(&target.kubeconfig, cluster).await?;
-            (Operation::Set(read_values(&args)?), args.common)
-        }
+        Action::Set(args) => (Operation::Set(read_values(&args)?), args.common),
         Action::Unset(UnsetArgs { names, keep, common }) => {
-            up::name_cluster(&target.kubeconfig, cluster).await?;
             names.iter().try_for_each(|it| check_not_assignment(it))?;
             (if keep { Operation::Unpin(names) } else { Operation::Unset(names) }, common)
         }
@@ -116,12 +121,47 @@ pub async fn run(target: &ProjectArgs, cluster: &Cluster, args: SecretArgs) -> R
     };
     let file = common.in_file.map(|it| load::clean_path(&it).to_string_lossy().into_owned());
     let change = Change { operation, file, timeout: Duration::from_secs(common.timeout) };
-    // Read the project again, because the user may have taken a while to type the value.
-    let cluster = target.open(&cluster.project, &cluster.existing.label).await?;
-    change::apply(&cluster, &change).await?;
+    let on_failure = if common.rollback_on_failure { OnFailure::RollBack } else { OnFailure::Keep };
+    let lock = target.lock(cluster, "compose secret", common.lock).await?;
+    releases::hold(&lock, Box::pin(release(target, cluster, &lock, on_failure, &change))).await?;
     println!("{}", single_line(&summary));
+    Ok(())
+}
+
+/// Makes a change as a release of the deployed version.
+async fn release(
+    target: &ProjectArgs,
+    cluster: &Cluster,
+    lock: &Lock,
+    on_failure: OnFailure,
+    change: &Change,
+) -> Result<()> {
+    let mut cluster = target.reopen(cluster, lock).await?;
+    // Values that are set before the first `up` are no release to which anybody could go back.
     if cluster.existing.workloads.is_empty() {
         eprintln!("note: the project {} has no deployed services yet", cluster.project);
+        return change::apply(&cluster, change).await;
+    }
+    releases::note_if_unrecorded(lock);
+    let recorded = match lock.unavailable() {
+        None => lock.project().releases(&cluster.objects).await?,
+        Some(_) => Vec::new(),
+    };
+    let store = change::plan(&cluster.existing, &cluster.project, change)?.store;
+    let scope = Scope {
+        manifests: &[store],
+        other_paths: cluster.own_paths()?,
+        commit: current(&recorded).and_then(|it| it.commit.clone()),
+        restores: None,
+    };
+    let flags = target.kubeconfig.to_args();
+    let release = Release::start(lock, on_failure, change.timeout, flags).await?;
+    let locked = std::mem::replace(&mut cluster.objects, release.client().await?);
+    let applying = Box::pin(change::apply(&cluster, change));
+    let number = release.record(scope, applying, &|line| eprintln!("{line}")).await?;
+    cluster.objects = locked;
+    if let Some(number) = number {
+        announce(target, lock, &cluster, number).await;
     }
     Ok(())
 }

@@ -26,7 +26,7 @@ pub(crate) struct PreviewArgs {
 
 /// Prints the name of the cluster unless it is local, so that the user notices a wrong context
 /// before the build.
-pub(crate) async fn name_cluster(kubeconfig: &KubeconfigArgs, cluster: &Cluster) -> Result<()> {
+pub(super) async fn name_cluster(kubeconfig: &KubeconfigArgs, cluster: &Cluster) -> Result<()> {
     if !domains::is_local_cluster(cluster).await? {
         let context = kubeconfig.context_name()?;
         let server = kubeconfig.server()?;

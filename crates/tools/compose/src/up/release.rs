@@ -54,7 +54,7 @@ pub(crate) async fn up(
 }
 
 /// Prints the number of the release, and the command that takes it back.
-async fn announce(target: &ProjectArgs, lock: &Lock, cluster: &Cluster, number: u64) {
+pub(crate) async fn announce(target: &ProjectArgs, lock: &Lock, cluster: &Cluster, number: u64) {
     // The release has succeeded, so a failure here only costs the hint.
     let mut releases = lock.project().releases(&cluster.objects).await.unwrap_or_default();
     releases.retain(|it| it.number <= number);
