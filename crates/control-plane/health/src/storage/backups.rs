@@ -182,7 +182,7 @@ fn failed(backups: &Backups, age: impl Fn(u64) -> String) -> Option<Finding> {
         }
         _ => return None,
     };
-    Some(finding(BACKUP_FAILED, &cause, CHECK_SETTINGS))
+    Some(finding(BACKUP_FAILED, &format!("{}.", cause.trim_end_matches('.')), CHECK_SETTINGS))
 }
 
 fn paused(backups: &Backups) -> Option<Finding> {

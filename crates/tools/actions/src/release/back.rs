@@ -18,7 +18,7 @@ use super::jobs::wait_for_job;
 use super::recording::Scope;
 use super::records::Project;
 use super::{Release, Report};
-use crate::undo::marks::{LONG_RUNNING, lost_image, project_of};
+use crate::undo::marks::{LONG_RUNNING, keep_maintenance, lost_image, project_of};
 use crate::undo::{Changed, holds_data, take_back_change, title_of};
 use crate::workload::is_workload;
 
@@ -107,6 +107,7 @@ impl WayBack {
             }
             entries.push(entry);
         }
+        keep_maintenance_switches(&mut entries);
         if entries.iter().all(|it| it.after.as_ref().is_none_or(holds_data)) {
             bail!("release 1 is the project's first, so there is nothing to go back to");
         }
@@ -184,6 +185,18 @@ fn target(versions: Versions, now: Option<&Value>) -> Option<Value> {
         }
     }
     Some(restored)
+}
+
+/// The Ingress of a service that gets its old name back inherits the switch of its successor.
+fn keep_maintenance_switches(entries: &mut [Entry]) {
+    let present = entries.iter().filter_map(|it| it.before.clone());
+    let ingresses = Vec::from_iter(present.filter(|it| it["kind"] == "Ingress"));
+    let host = |ingress: &Value| ingress["spec"]["rules"][0]["host"].clone();
+    for Entry { before, after, .. } in entries {
+        let Some(after) = after else { continue };
+        let successor = ingresses.iter().find(|it| host(it) == host(after));
+        keep_maintenance(after, before.as_ref().or(successor));
+    }
 }
 
 fn is_editable(path: &str, project: &Project) -> bool {
@@ -267,6 +280,31 @@ mod tests {
         let job = |image: &str| json!({"kind": "Job", "metadata": {}, "spec": {"image": image}});
         assert_eq!(target(versions(Some(job("v1")), &[]), Some(&job("v2"))), None);
         assert_eq!(target(versions(Some(job("v1")), &[]), Some(&job("v1"))), Some(job("v1")));
+    }
+
+    #[test]
+    fn going_back_neither_starts_nor_ends_maintenance() {
+        let ingress = |host: &str, is_on: bool| {
+            let labels = json!({"app.kubernetes.io/managed-by": "kontiki-compose",
+                "app.kubernetes.io/part-of": "shop"});
+            let annotations =
+                if is_on { json!({"kontiki.io/maintenance": "true"}) } else { json!({}) };
+            Some(
+                json!({"kind": "Ingress", "metadata": {"labels": labels, "annotations": annotations},
+                "spec": {"rules": [{"host": host}]}}),
+            )
+        };
+        let mut entries = [
+            (ingress("kept", false), ingress("kept", true)),
+            (ingress("renamed", true), None),
+            (None, ingress("renamed", false)),
+        ]
+        .map(|(before, after)| Entry { path: String::new(), before, after });
+        keep_maintenance_switches(&mut entries);
+        assert_eq!(
+            entries.map(|it| it.after),
+            [ingress("kept", false), None, ingress("renamed", true)]
+        );
     }
 
     #[test]

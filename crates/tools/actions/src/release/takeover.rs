@@ -15,6 +15,7 @@ use super::records::Project;
 use super::watch::{Mode, Subject};
 use super::{MAX_OUTAGE, OnFailure, Release, Report};
 use crate::undo::Changed;
+use crate::undo::marks::keep_maintenance;
 use crate::workload::is_workload;
 
 /// The cluster waits no longer than this for a workload, whatever the command has asked for.
@@ -65,7 +66,11 @@ impl Release {
         for entry in progress.written.iter().filter_map(|it| contents.entries.get(*it as usize)) {
             let stored = self.objects.get(&entry.path).await?;
             let now = stored.filter(|it| !Meta::new(it).is_deleting());
-            changes.extend(Changed::between(&entry.path, entry.before.clone(), now));
+            let mut before = entry.before.clone();
+            if let (Some(before), Some(now)) = (&mut before, &now) {
+                keep_maintenance(before, Some(now));
+            }
+            changes.extend(Changed::between(&entry.path, before, now));
         }
         let subjects = Vec::from_iter(changes.iter().filter_map(|change| {
             let workload = change.last().filter(|it| is_workload(it))?;

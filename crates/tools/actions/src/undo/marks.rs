@@ -6,6 +6,7 @@ use kontiki_client::json::{items, text};
 use kontiki_client::manifests::Index;
 use kontiki_client::secrets;
 use kontiki_cluster_images::ClusterImage;
+use kontiki_routes::ingress::maintenance::SWITCH;
 use serde_json::{Value, json};
 
 /// Set on an object that a rollback has restored. The value is the restored revision. The versions
@@ -69,6 +70,19 @@ pub(crate) fn keep_content_version(restored: &mut Value, original: &Value) {
     if matches!(text(&original["kind"]), "ConfigMap" | "Secret") && project_of(original).is_some() {
         let value = format!("{}:{}", content_version(original), digest(original));
         restored["metadata"]["annotations"][RESTORED_VERSION] = value.into();
+    }
+}
+
+/// Gives a Compose project's Ingress that is about to be restored the maintenance switch of the
+/// Ingress that serves the site now. An operator sets that switch, and no release may change it.
+pub(crate) fn keep_maintenance(restored: &mut Value, serving: Option<&Value>) {
+    if restored["kind"] != "Ingress" || project_of(restored).is_none() {
+        return;
+    }
+    if let Some(value) = serving.and_then(|it| Meta::new(it).annotation(SWITCH)) {
+        restored["metadata"]["annotations"][SWITCH] = value.into();
+    } else if let Some(Value::Object(annotations)) = restored.pointer_mut("/metadata/annotations") {
+        annotations.remove(SWITCH);
     }
 }
 

@@ -11,6 +11,7 @@ use kontiki_apimachinery::meta::Meta;
 use kontiki_base::retry::Policy;
 use kontiki_client::json::items;
 use kontiki_client::objects::MANAGER;
+use kontiki_routes::ingress::maintenance::SWITCH;
 use serde_json::{Value, json};
 
 use super::RESTARTED;
@@ -21,9 +22,10 @@ use crate::names::{is_workload, kind_of};
 /// object's status is updated at the same time.
 const MAX_ATTEMPTS: u32 = 10;
 /// The annotations that `up` does not take over. They never come from a Compose file, so if `up`
-/// owned them, the next apply would remove them. That would replace pods or mislead `undo`.
-const KEPT: [&str; 4] =
-    [RESTARTED, "kubectl.kubernetes.io/restartedAt", RESTORED_VERSION, ROLLED_BACK_TO];
+/// owned them, the next apply would remove them. That would replace pods, mislead `undo`, or end
+/// the maintenance of a site.
+const KEPT: [&str; 5] =
+    [RESTARTED, "kubectl.kubernetes.io/restartedAt", RESTORED_VERSION, ROLLED_BACK_TO, SWITCH];
 
 /// Takes over the restored fields of a stored object, so that the next apply removes those that the
 /// Compose file lacks.
