@@ -96,6 +96,10 @@ async fn applies_are_listed_compared_and_undone_as_a_whole() {
     for part in ["+ ConfigMap extra", "~ ConfigMap web", "data.password: (before) → (after)"] {
         assert!(differences.contains(part), "no {part:?} in {differences}");
     }
+    assert!(
+        !cluster.run_ok(&["history"]).contains("kontiki-release-"),
+        "the history keeps old contents"
+    );
     let viewer = user(&cluster, "vic", "view").await;
     assert!(command(&viewer, &["releases"]).output().unwrap().status.success());
     let refused = command(&viewer, &["releases", "1", "2"]).output().unwrap();

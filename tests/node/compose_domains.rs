@@ -149,13 +149,14 @@ async fn maintenance_tasks_and_logs_outlast_a_release() {
     assert!(compose(&["maintenance", "off"]).starts_with("web: maintenance is off"));
 
     let logs = |flags: &[&str]| compose(&[&["logs", "--no-log-prefix", "web"], flags].concat());
+    let current = "version 2\nstarted 2\n";
     let both = "version 1\nstarted 1\nversion 2\nstarted 2\n";
     eventually("the first container is gone", || async {
-        (logs(&["--current"]) == "version 2\nstarted 2\n" && logs(&[]) == both).then_some(())
+        (logs(&[]) == current && logs(&["--since", "1h"]) == both).then_some(())
     })
     .await;
-    assert_eq!(logs(&["--tail", "3"]), "started 1\nversion 2\nstarted 2\n");
-    assert_eq!(logs(&["--since", "1h"]), both);
+    assert_eq!(logs(&["--since", "1h", "--tail", "3"]), "started 1\nversion 2\nstarted 2\n");
+    assert_eq!(logs(&["--since", "1h", "--current"]), current);
     assert_eq!(logs(&["--since", "2100-01-01T00:00:00Z"]), "");
     compose(&["down"]);
     assert_eq!(cluster.kubectl().run(&["get", "cronjobs,jobs", "-o", "name"]).await.unwrap(), "");

@@ -2,22 +2,19 @@
 //!
 //! A Secret is encrypted at rest, which an internal record is not. In `kube-system`, it does not
 //! count against the quota of the project's namespace, and the users of that namespace cannot
-//! change what the cluster will do in the name of a release's author. The Secrets are written
-//! directly to the store, so that old contents do not live on in the history of changes.
+//! change what the cluster will do in the name of a release's author. The server writes the Secrets
+//! in its own name, so old contents do not live on in the history of changes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures::FutureExt as _;
+use kontiki_apiserver::{ApiServer, Target, WriteOptions, server_context};
 use kontiki_base::resources::SECRETS;
-use kontiki_base::status::Status;
-use kontiki_registry::header_of;
-use kontiki_releases::MAX_CONTENTS_BYTES;
-use kontiki_replication::{Lane, ProposeError, ReplicatedStore};
-use kontiki_state::quota::Writer;
-use kontiki_state::{Key, Object, Op, OpResult, Precondition, Proposal, Snapshot};
+use kontiki_base::status::{Reason, Status};
+use kontiki_state::{Key, Object, Op, Precondition, Snapshot};
 use serde_json::json;
 
-use crate::project::timestamp;
 use crate::records::unavailable;
 
 const NAMESPACE: &str = "kube-system";
@@ -45,31 +42,15 @@ pub(crate) fn read(snapshot: &Snapshot, id: &str) -> Option<String> {
     Some(secret["data"]["contents"].as_str()?.to_owned())
 }
 
-/// Checks that a command has sent valid Base64, because clients could not decode a list of Secrets
-/// that has anything else.
-pub(crate) fn check(contents: &str) -> Result<(), Status> {
-    let digits = contents.trim_end_matches('=');
-    let is_digit = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'+' || byte == b'/';
-    let is_valid = contents.len().is_multiple_of(4)
-        && contents.len() - digits.len() <= 2
-        && digits.bytes().all(is_digit);
-    if !is_valid || contents.len() > MAX_CONTENTS_BYTES {
-        let message = format!("contents: expected at most {MAX_CONTENTS_BYTES} bytes of Base64");
-        return Err(Status::bad_request(message));
-    }
-    Ok(())
-}
-
-/// Creates or replaces the contents of a release in `namespace`. If there is no room for them,
-/// returns the reason, and the release goes on without contents.
+/// Creates or replaces the contents of a release in `namespace`. If they are refused, for example
+/// for lack of room, returns the reason, and the release goes on without contents.
 pub(crate) async fn write(
-    store: &dyn ReplicatedStore,
+    api: &ApiServer,
     namespace: &str,
     id: &str,
     contents: &str,
-    now_unix_ms: u64,
 ) -> Result<Option<String>, Status> {
-    let snapshot = store.store().snapshot();
+    let snapshot = api.store().snapshot();
     let key = key(id);
     let others =
         all(&snapshot).filter(|it| it.header.label(LABEL) == Some(namespace) && it.key != key);
@@ -79,29 +60,30 @@ pub(crate) async fn write(
             MAX_NAMESPACE_BYTES >> 20
         )));
     }
+    let exists = snapshot.get(&key).is_some();
+    drop(snapshot);
+
     let secret = json!({
         "apiVersion": "v1", "kind": "Secret", "type": "kontiki.io/release",
-        "metadata": {"name": &*key.name, "namespace": NAMESPACE, "uid": id,
-            "labels": {LABEL: namespace}, "creationTimestamp": timestamp(now_unix_ms)},
+        "metadata": {"name": &*key.name, "labels": {LABEL: namespace}},
         "data": {"contents": contents},
     });
     let kind = kontiki_kinds::by_resource(SECRETS).expect("Secrets are a built-in kind");
-    let header = header_of(kind, &secret);
-    let bytes = secret.to_string().into();
-    let ops = vec![match snapshot.get(&key) {
-        Some(_) => Op::Update { key, pre: Precondition::NONE, header, bytes },
-        None => Op::Create { key, header, bytes },
-    }];
-    let _reservation = match store.store().quota().reserve(&snapshot, &ops, Writer::User) {
-        Ok(reservation) => reservation,
-        Err(full) => return Ok(Some(Status::from(full).message)),
+    let context = server_context();
+    let options = WriteOptions::default();
+    let written = if exists {
+        let target = Target::object(kind, NAMESPACE, &*key.name);
+        api.update(&context, &target, secret.into(), &options).boxed().await
+    } else {
+        let target = Target::collection(kind, NAMESPACE);
+        api.create(&context, &target, secret.into(), &options).boxed().await
     };
-    drop(snapshot);
-    match store.propose(Proposal::batch(ops), Lane::User).await {
-        Ok(results) if results.iter().all(OpResult::is_done) => Ok(None),
-        Ok(_) => Err(unavailable("the Secret of the release was changed at the same time")),
-        Err(error @ ProposeError::DiskFull) => Ok(Some(error.to_string())),
-        Err(error) => Err(unavailable(error)),
+    let Err(status) = written else { return Ok(None) };
+    match status.reason {
+        // The command repeats its request after these errors.
+        Reason::ServiceUnavailable | Reason::Timeout | Reason::TooManyRequests => Err(status),
+        Reason::AlreadyExists | Reason::Conflict => Err(unavailable(status.message)),
+        _ => Ok(Some(format!("its Secret was refused: {}", status.message))),
     }
 }
 

@@ -289,6 +289,6 @@ fn truncated(text: &str, max_bytes: usize) -> String {
     text[..text.floor_char_boundary(max_bytes)].to_owned()
 }
 
-pub(crate) fn timestamp(unix_ms: u64) -> String {
+fn timestamp(unix_ms: u64) -> String {
     time::rfc3339(unix_ms / 1000 * 1000)
 }

@@ -138,11 +138,17 @@ impl Server<'_> {
         let mut warning = None;
         match &mut step {
             Step::Lock { .. } => self.admit(namespace, name).await?,
+            // A reader of such a release needs the right to get everything.
+            Step::Begin(it) if json!(it.collections).to_string().len() > MAX_COLLECTIONS_BYTES => {
+                let all = "*".to_owned();
+                let everything =
+                    Collection { group: all.clone(), resource: all, namespace: String::new() };
+                it.collections = [everything].into();
+            }
             // The final contents are written before the record says that they exist.
             Step::Finish(ending) => {
                 if let (Some(id), Some(text)) = (running_id(), &ending.contents) {
-                    warning =
-                        contents::write(self.store, namespace, &id, text, now_unix_ms).await?;
+                    warning = contents::write(self.api, namespace, &id, text).await?;
                 }
                 if warning.is_some() {
                     ending.contents = None;
@@ -161,7 +167,7 @@ impl Server<'_> {
         if let Step::Begin(beginning) = &step
             && let (Some(id), Some(text)) = (running_id(), &beginning.contents)
         {
-            warning = contents::write(self.store, namespace, &id, text, now_unix_ms).await?;
+            warning = contents::write(self.api, namespace, &id, text).await?;
         }
         Ok(Reply { warning, ..reply })
     }
@@ -185,17 +191,10 @@ fn validate(token: &str, step: &Step) -> Result<(), Status> {
     if !TOKEN_BYTES.contains(&token.len()) {
         return Err(Status::bad_request(format!("token: expected {TOKEN_BYTES:?} bytes")));
     }
-    let contents = match step {
-        Step::Begin(it) if json!(it.collections).to_string().len() > MAX_COLLECTIONS_BYTES => {
-            let message = "the release has objects of too many kinds and namespaces";
-            return Err(Status::new(Reason::RequestEntityTooLarge, message));
-        }
+    match step {
         Step::Finish(ending) if ending.outcome == Outcome::Running => {
-            return Err(Status::bad_request("outcome: a finished release cannot be running"));
+            Err(Status::bad_request("outcome: a finished release cannot be running"))
         }
-        Step::Begin(beginning) => beginning.contents.as_deref(),
-        Step::Finish(ending) => ending.contents.as_deref(),
-        _ => None,
-    };
-    contents.map_or(Ok(()), contents::check)
+        _ => Ok(()),
+    }
 }

@@ -53,6 +53,7 @@ impl Cluster {
     async fn new() -> Self {
         let store = MemoryStore::default();
         let api = server_over(store.clone()).await;
+        create(&api, "namespaces", "", json!({"metadata": {"name": "kube-system"}})).await;
         let rules = |verbs: &[&str], resources: &[&str]| json!([{"apiGroups": ["", "apps"], "resources": resources, "verbs": verbs}]);
         for (name, rules) in [
             ("ann", rules(&["*"], &["*"])),
@@ -169,16 +170,23 @@ async fn viewer_lists_releases_but_neither_reads_their_objects_nor_locks() {
 async fn bad_requests_are_refused() {
     let cluster = Cluster::new().await;
     cluster.begin("a").await;
-    let contents = Some("not Base64".to_owned());
-    for ending in [Ending { contents, ..ending(Outcome::Failed) }, ending(Outcome::Running)] {
-        let refusal = cluster.step("ann", "a", Step::Finish(ending)).await.unwrap_err();
-        assert_eq!(refusal.reason, Reason::BadRequest);
-    }
+    let refusal = cluster.step("ann", "a", Step::Finish(ending(Outcome::Running))).await;
+    assert_eq!(refusal.unwrap_err().reason, Reason::BadRequest);
     let short = json!(Request { token: String::new(), step: Step::Unlock });
     for (path, body) in [(PROJECT, short), (PROJECT, json!([])), ("/releases/a.b/c", json!({}))] {
         let refusal = cluster.send("ann", path, Some(body)).await.unwrap_err();
         assert_eq!(refusal.reason, Reason::BadRequest);
     }
+}
+
+#[tokio::test]
+async fn release_whose_contents_are_refused_still_ends() {
+    let cluster = Cluster::new().await;
+    cluster.begin("a").await;
+    let ending = Ending { contents: Some("not Base64".into()), ..ending(Outcome::Succeeded) };
+    assert!(cluster.step("ann", "a", Step::Finish(ending)).await.unwrap().warning.is_some());
+    let release = &cluster.releases().await[0];
+    assert_eq!((release.outcome, release.has_contents), (Outcome::Succeeded, false));
 }
 
 #[tokio::test]

@@ -186,7 +186,7 @@ struct LogsArgs {
     /// Print only output since a time (2026-01-02T15:04:05Z) or from the last period (10m)
     #[arg(long)]
     since: Option<String>,
-    /// Leave out the containers that no longer exist, such as those of earlier releases
+    /// Leave out the containers of earlier releases, which are shown on servers and with --since
     #[arg(long)]
     current: bool,
     /// Print the time of each line
@@ -388,6 +388,9 @@ async fn print_logs(project: &ProjectArgs, options: &Options, args: LogsArgs) ->
         bail!("invalid --tail {:?}: expected a number of lines, or all", args.tail);
     }
     let cluster = project.find(options).await?;
+    // Scripts on a local cluster expect what Docker Compose prints.
+    let with_history =
+        !args.current && (args.since.is_some() || secrets::is_on_servers(&cluster).await?);
     let options = logs::Options {
         follow: args.follow,
         tail,
@@ -397,7 +400,7 @@ async fn print_logs(project: &ProjectArgs, options: &Options, args: LogsArgs) ->
         index: args.index,
     };
     let api = project.api().await?;
-    logs::run(&cluster, &api, &args.services, &options, !args.current).await
+    logs::run(&cluster, &api, &args.services, &options, with_history).await
 }
 
 async fn execute(project: &ProjectArgs, options: &Options, mut args: ExecArgs) -> Result<i32> {

@@ -2,18 +2,20 @@
 //! the commands that list, compare and undo releases.
 
 mod commit;
+mod connection;
 mod print;
 mod undo;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
 use kontiki_actions::release::{Interrupted, LOCK_TIMEOUT_SECONDS, Lock, LockOptions, Project};
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_io::output::single_line;
 
 pub use self::commit::commit_of;
+pub use self::connection::Connection;
 pub use self::print::{ReleasesArgs, print};
 pub use self::undo::{UndoArgs, undo};
 use crate::signals::{INTERRUPTED, Signals};
@@ -36,12 +38,12 @@ impl LockArgs {
     /// the time `patience` if the API server is unavailable.
     pub async fn lock(
         self,
-        kubeconfig: &KubeconfigArgs,
+        connection: Connection,
         project: Project,
         command: &str,
         patience: Duration,
     ) -> Result<Lock> {
-        let api = std::sync::Arc::new(kubeconfig.api_client().await?);
+        let api = Arc::new(connection);
         let timeout = Duration::from_secs(self.lock_timeout);
         let options = LockOptions { command, timeout, patience };
         Lock::acquire(api, project, &options, &|line| eprintln!("{}", single_line(line))).await

@@ -16,7 +16,7 @@ use crate::cluster::Cluster;
 use crate::command::{Files, ProjectArgs, print_notes};
 use crate::load::Loaded;
 use crate::project::Project;
-use crate::releases::{self, LockArgs};
+use crate::releases::{self, Connection, LockArgs};
 use crate::storage::{self, StorageArgs};
 use crate::{Warnings, domains, images, pull, secrets};
 
@@ -93,7 +93,8 @@ async fn start(target: &ProjectArgs, loaded: &Loaded, args: &UpArgs) -> Result<(
     };
     let patience = if on_failure == OnFailure::Leave { Duration::ZERO } else { MAX_OUTAGE };
     let project = cluster.release_project();
-    let lock = args.lock.lock(&target.kubeconfig, project, "compose up", patience).await?;
+    let connection = Connection::open(&target.kubeconfig).await?;
+    let lock = args.lock.lock(connection, project, "compose up", patience).await?;
     if on_failure != OnFailure::Leave {
         releases::note_if_unrecorded(&lock);
     }

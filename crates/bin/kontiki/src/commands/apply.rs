@@ -17,7 +17,7 @@ use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_client::manifests::ManifestArgs;
 use kontiki_client::objects::ObjectClient;
 use kontiki_client::safeguards::{self, Pin};
-use kontiki_compose::releases::{self, LockArgs};
+use kontiki_compose::releases::{self, Connection, LockArgs};
 use kontiki_io::output;
 use serde_json::Value;
 
@@ -56,7 +56,9 @@ pub async fn run(args: Args) -> Result<()> {
         let pins = Vec::from_iter(args.cluster_id.iter().map(|id| Pin::new(None, id)));
         safeguards::check_pins(&args.kubeconfig, &pins, "--cluster-id").await?;
     }
-    let objects = ObjectClient::connect(&args.kubeconfig).await?;
+    let api = args.kubeconfig.api_client().await?;
+    let objects =
+        ObjectClient::discover(Box::new(api.clone()), args.kubeconfig.namespace()?).await?;
     let namespace = args.namespace.clone().unwrap_or_else(|| objects.namespace.clone());
     let input = (&manifests[..], namespace.as_str());
     let mut written = ApplyId::default();
@@ -67,7 +69,8 @@ pub async fn run(args: Args) -> Result<()> {
     };
     let (default_name, directory) = source(&args.manifests.to_args());
     let project = Project::new(&namespace, args.project.as_ref().unwrap_or(&default_name));
-    let lock = args.lock.lock(&args.kubeconfig, project, "apply", patience).await?;
+    let connection = Connection::new(&args.kubeconfig, api);
+    let lock = args.lock.lock(connection, project, "apply", patience).await?;
     if args.rollback_on_failure || args.project.is_some() {
         releases::note_if_unrecorded(&lock);
     }

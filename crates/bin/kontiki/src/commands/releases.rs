@@ -7,7 +7,7 @@ use kontiki_actions::release::Project;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_client::objects::ObjectClient;
 use kontiki_client::safeguards::{self, ConfirmArgs};
-use kontiki_compose::releases::{self, LockArgs, ReleasesArgs};
+use kontiki_compose::releases::{self, Connection, LockArgs, ReleasesArgs};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -43,7 +43,8 @@ async fn forget(args: &Args, objects: &ObjectClient, project: Project) -> Result
     let records = format!("the records of {n_releases} releases of project {}", project.name);
     args.confirm.confirm_deletion(&args.kubeconfig, std::slice::from_ref(&records))?;
     let command = "releases --forget";
-    let lock = LockArgs::default().lock(&args.kubeconfig, project, command, Duration::ZERO).await?;
+    let connection = Connection::open(&args.kubeconfig).await?;
+    let lock = LockArgs::default().lock(connection, project, command, Duration::ZERO).await?;
     if let Some(reason) = lock.unavailable() {
         anyhow::bail!("failed to take the lock of the project: {reason}");
     }

@@ -22,7 +22,7 @@ use crate::undo::marks::{LONG_RUNNING, keep_maintenance, lost_image, project_of}
 use crate::undo::{Changed, holds_data, take_back_change, title_of};
 use crate::workload::is_workload;
 
-/// The API groups whose namespaced resources the role `edit` may write, apart from [`NOT_EDITABLE`].
+/// The role `edit` may write the namespaced resources of these groups, except [`NOT_EDITABLE`].
 const EDITABLE_GROUPS: [&str; 6] =
     ["", "apps", "autoscaling", "batch", "networking.k8s.io", "policy"];
 const NOT_EDITABLE: [&str; 3] = ["endpoints", "limitranges", "resourcequotas"];

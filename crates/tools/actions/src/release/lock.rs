@@ -68,6 +68,9 @@ pub(super) struct Shared {
     pub patience: Duration,
     /// Why there is no real lock, if there is none.
     pub unavailable: Option<String>,
+    /// Whether the cluster holds the lock in place of a command.
+    pub is_adopted: bool,
+    /// Set once a release has begun that the cluster would take over.
     pub is_supervised: AtomicBool,
     /// The position of each object in the contents of the running release, by path.
     pub positions: OnceLock<BTreeMap<String, u32>>,
@@ -116,7 +119,7 @@ impl Lock {
         token: String,
         patience: Duration,
     ) -> Self {
-        Self::start(Shared::new(api, project, token, patience))
+        Self::start(Shared { is_adopted: true, ..Shared::new(api, project, token, patience) })
     }
 
     fn start(shared: Shared) -> Self {
@@ -210,6 +213,7 @@ impl Shared {
             token,
             patience,
             unavailable: None,
+            is_adopted: false,
             is_supervised: AtomicBool::new(false),
             positions: OnceLock::new(),
             is_lost: watch::Sender::new(false),

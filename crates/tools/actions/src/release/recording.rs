@@ -182,7 +182,8 @@ impl Release {
         // The objects of a release that was rolled back no longer have that release's images.
         let images =
             if outcome == Outcome::RolledBack { Vec::new() } else { contents.images(commit) };
-        let is_unchanged = is_unchanged(contents, outcome);
+        // The command of a release that the cluster has ended may still look for its record.
+        let is_unchanged = !lock.is_adopted && is_unchanged(contents, outcome);
         let ending = Ending { outcome, message, images, contents: encoded, is_unchanged };
         let reply = lock.send(Step::Finish(ending)).await?;
         lock.is_free.store(true, Ordering::Relaxed);

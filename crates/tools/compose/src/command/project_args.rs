@@ -15,7 +15,7 @@ use super::print_notes;
 use crate::allowed_clusters::PinCheck;
 use crate::cluster::Cluster;
 use crate::load::Input;
-use crate::releases::LockArgs;
+use crate::releases::{Connection, LockArgs};
 use crate::{Loaded, NoFile, Options, Warnings, secrets};
 
 #[derive(Debug, clap::Args)]
@@ -131,7 +131,8 @@ impl ProjectArgs {
     pub async fn lock(&self, cluster: &Cluster, command: &str, args: LockArgs) -> Result<Lock> {
         let is_on_servers = secrets::is_on_servers(cluster).await?;
         let patience = if is_on_servers { MAX_OUTAGE } else { Duration::ZERO };
-        args.lock(&self.kubeconfig, cluster.release_project(), command, patience).await
+        let connection = Connection::open(&self.kubeconfig).await?;
+        args.lock(connection, cluster.release_project(), command, patience).await
     }
 
     /// Reads a project again now that its lock is held. Writes to the result need that lock.

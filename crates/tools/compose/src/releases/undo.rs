@@ -13,7 +13,7 @@ use kontiki_client::objects::ObjectClient;
 use kontiki_io::output::{self, single_line};
 
 use super::print::changes;
-use super::{LockArgs, hold};
+use super::{Connection, LockArgs, hold};
 use crate::up::preview::print as print_change;
 
 #[derive(Debug, clap::Args)]
@@ -42,7 +42,8 @@ pub async fn undo(
     command: &str,
     args: &UndoArgs,
 ) -> Result<()> {
-    let objects = ObjectClient::connect(kubeconfig).await?;
+    let api = kubeconfig.api_client().await?;
+    let objects = ObjectClient::discover(Box::new(api.clone()), project.namespace.clone()).await?;
     let releases = project.releases(&objects).await?;
     let name = &project.name;
     let seen = current(&releases).map(|it| it.number).with_context(|| {
@@ -57,7 +58,8 @@ pub async fn undo(
         return Ok(());
     }
 
-    let lock = args.lock.lock(kubeconfig, project, command, MAX_OUTAGE).await?;
+    let lock =
+        args.lock.lock(Connection::new(kubeconfig, api), project, command, MAX_OUTAGE).await?;
     if let Some(reason) = lock.unavailable() {
         bail!("failed to take the lock of the project: {reason}");
     }

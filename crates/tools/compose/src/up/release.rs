@@ -39,14 +39,17 @@ pub(crate) async fn up(
         options.timeout = options.timeout.saturating_add(MAX_OUTAGE);
     }
 
-    let plain = std::mem::replace(&mut cluster.objects, release.client().await?);
+    // The first client may be connected to a replica that fails during the release, so the steps
+    // after the release get a new one.
+    let afterwards = lock.client().await?;
+    cluster.objects = release.client().await?;
     let applying = Box::pin(async {
         let written = apply::write(cluster, project, &options).await?;
         release.mark_written().await?;
         written.wait(cluster, project, &options).await
     });
     let number = release.record(scope, applying, &|line| eprintln!("{line}")).await?;
-    cluster.objects = plain;
+    cluster.objects = afterwards;
     if let Some(number) = number {
         announce(target, lock, cluster, number).await;
     }
