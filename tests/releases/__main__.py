@@ -3,17 +3,20 @@
 import argparse
 import collections
 import random
+import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
 from history import USERS, History
 from observers import Migrations
+from testbed.cluster import SERVERS
 from testbed.servers import Servers
 from testbed.waiting import until
 
 # The time between two deaths of a leader.
 MIN_CALM_S = 30
 MAX_CALM_S = 90
+STATUSES = "kubectl --request-timeout 5s get componentstatuses"
 
 
 def add_users(cluster):
@@ -37,7 +40,7 @@ def kill_leaders(cluster, seed, stop, counts):
         counts["killed leaders"] += 1
         until("another replica leads", lambda old=leader: has_other_leader(cluster, old))
         cluster.systemctl(leader, "restart", "server")
-        cluster.wait_until_whole()
+        until("all replicas are back", lambda: len(re.findall(r"store-\S+ +Healthy", cluster.sh(STATUSES, check=False))) == len(SERVERS))
 
 
 def has_other_leader(cluster, old):
