@@ -65,9 +65,7 @@ class History:
         # An `undo` needs an earlier release to go back to.
         has_undo = any(it.action == "undo" for it in self.steps)
         for version in ["first", "second"] if has_undo else ["first"]:
-            step = Step("ann", "plain up", "none", 0, 0, version)
-            self.perform(step)
-            assert step.code == 0, step.output
+            eventually(lambda version=version: self.set_up(version))
         visitor = Visitor(self.host) if self.is_real else None
         try:
             with ThreadPoolExecutor(len(USERS)) as pool:
@@ -87,6 +85,13 @@ class History:
         self.counts["killed commands"] += sum(it.code == KILLED for it in self.steps)
         self.counts["commands that woke up without their lock"] += sum("has taken over" in it.output for it in self.steps)
         self.cluster.sh(f"kubectl delete namespace {self.namespace} --wait=false", check=False)
+
+    def set_up(self, version):
+        """Deploys a version before the history begins. That fails if a leader dies just as the command connects."""
+        step = Step("ann", "plain up", "none", 0, 0, version)
+        self.perform(step)
+        self.counts["repeated set-ups"] += step.code != 0
+        assert step.code == 0, step.output
 
     def compose_file(self, step):
         app = {"image": self.image, "init": True, "stop_grace_period": "1s", "environment": {"VERSION": step.version}}

@@ -158,6 +158,8 @@ async fn deploy(
         preview::show(&cluster, &mut project, &options, &builds).await?;
         return Ok((cluster, project));
     };
+    // The preparations can take a while too, so they get the client that outlasts an outage.
+    cluster.objects = lock.client().await?;
     images::provide(&mut project, &cluster, &api, args.images).await?;
     if on_failure != OnFailure::Leave {
         apply::wait_for_migrations(&cluster, timeout).await?;
