@@ -120,6 +120,22 @@ async fn applies_are_listed_compared_and_undone_as_a_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn comparison_leaves_out_the_annotations_of_controllers() {
+    let cluster = LocalCluster::up(1, 0);
+    let mut web = workload("apps/v1", "Deployment", "web");
+    web["spec"]["replicas"] = 0.into();
+    // With this flag, a release only ends once the controller has numbered its revision.
+    for image in ["app:1", "app:2"] {
+        web["spec"]["template"]["spec"]["containers"][0]["image"] = image.into();
+        let file = save(&cluster, "shop", std::slice::from_ref(&web));
+        cluster.run_ok(&["apply", "--rollback-on-failure", "-f", &file]);
+    }
+    let differences = cluster.run_ok(&["releases", "1", "2"]);
+    assert!(differences.contains("image: app:1 → app:2"), "{differences}");
+    assert!(!differences.contains("revision"), "{differences}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn cluster_ends_the_release_of_a_killed_command_with_the_rights_of_its_author() {
     let cluster = LocalCluster::up(1, 0);
     let kubectl = cluster.kubectl();

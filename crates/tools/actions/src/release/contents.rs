@@ -126,8 +126,12 @@ async fn read_object(objects: &ObjectClient, path: &str) -> Result<Result<Option
         return Ok(Ok(None));
     }
     Ok(response.json().map(|mut object| {
+        // Drop the annotations of controllers now, because only `managedFields` identifies them.
+        let annotations = content_of(&object).pointer_mut("/metadata/annotations").map(Value::take);
         if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
             metadata.remove("managedFields");
+            metadata.remove("annotations");
+            metadata.extend(annotations.map(|it| ("annotations".to_owned(), it)));
         }
         // A rollback needs the status of a Job, to tell whether the Job had finished.
         if object["kind"] != "Job"

@@ -285,7 +285,7 @@ fn decode(response: &Response) -> Result<Reply> {
 }
 
 fn why_unavailable(response: &Response) -> Option<String> {
-    const OLDER: &str = "the cluster keeps no releases. Only Kontiki 0.4 and later do";
+    const OLDER: &str = "the cluster keeps no releases, because it is too old or is not Kontiki";
     let message = format!("{:#}", response.check().err()?);
     match response.code {
         404 | 405 => Some(OLDER.to_owned()),
