@@ -25,6 +25,7 @@ mod down;
 pub mod exec;
 mod extensions;
 mod fields;
+mod git;
 mod images;
 mod isolation;
 pub mod lifecycle;

@@ -8,16 +8,15 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::process::Stdio;
 
 use kontiki_apimachinery::meta::Meta;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tokio::process::Command;
 
 use crate::apply::claim_names;
 use crate::cluster::{Cluster, Existing};
 use crate::fields::set_annotation;
+use crate::git::git;
 use crate::load::{DEFAULT_FILES, Loaded};
 use crate::names::{NAME, distinct, kind_of, label_of, name_of};
 use crate::project::Project;
@@ -96,14 +95,9 @@ impl Origin {
 
 /// The address of the Git repository that contains a directory, and the root of its checkout.
 async fn checkout(folder: &Path) -> Option<(String, String)> {
-    let git = async |args: &[&str]| {
-        let mut command = Command::new("git");
-        let output = command.args(args).current_dir(folder).stdin(Stdio::null()).output().await;
-        let output = output.ok().filter(|it| it.status.success())?;
-        Some(String::from_utf8_lossy(&output.stdout).trim_end().to_owned())
-    };
-    let url = git(&["config", "--get", "remote.origin.url"]).await?;
-    Some((repository_address(&url), git(&["rev-parse", "--show-toplevel"]).await?))
+    let url = git(folder, &["config", "--get", "remote.origin.url"]).await?;
+    let root = git(folder, &["rev-parse", "--show-toplevel"]).await?;
+    Some((repository_address(url.trim_end()), root.trim_end().to_owned()))
 }
 
 /// The host and path of a Git remote, without credentials. The result is the same for its SSH and

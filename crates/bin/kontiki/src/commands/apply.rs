@@ -77,7 +77,10 @@ pub async fn run(args: Args) -> Result<()> {
     let releasing = async {
         let timeout = Duration::from_secs(args.timeout);
         let release = Release::start(&lock, on_failure, timeout, args.kubeconfig.to_args()).await?;
-        let commit = directory.as_deref().and_then(releases::commit_of);
+        let commit = match &directory {
+            Some(directory) => releases::commit_of(directory).await,
+            None => None,
+        };
         let scope =
             Scope { manifests: &manifests, other_paths: Vec::new(), commit, restores: None };
         let client = release.client().await?;

@@ -28,7 +28,7 @@ pub(crate) async fn up(
     let scope = Scope {
         manifests: &Vec::from_iter(project.objects()),
         other_paths: cluster.own_paths()?,
-        commit: commit_of(directory),
+        commit: commit_of(directory).await,
         restores: None,
     };
     if on_failure == OnFailure::RollBack {
