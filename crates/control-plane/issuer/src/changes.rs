@@ -17,6 +17,11 @@ use crate::{SYSTEM_NAMESPACE, ledger};
 
 /// Changes within this time are handled together.
 pub const DEBOUNCE: Duration = Duration::from_millis(250);
+/// A pass reads all requests. With thousands of them, the next pass for a change waits this many
+/// times as long as the last one took, up to `MAX_DEBOUNCE`. Changes then take at most a fiftieth of
+/// a CPU, however frequent they are.
+const DEBOUNCE_FACTOR: u32 = 49;
+const MAX_DEBOUNCE: Duration = Duration::from_secs(5);
 
 /// The changes of the store that concern the issuer.
 pub struct Changes {
@@ -72,12 +77,19 @@ impl Changes {
     /// Waits for a relevant change after `revision`: a change of the certificate requests, of a
     /// requested Secret, or of one of the issuer's own objects. Changes of other Secrets are
     /// ignored, because each wake-up costs a pass over all requests.
-    pub async fn after(&self, revision: Revision, is_requested: impl Fn(&Key) -> bool) {
+    /// `last_pass` is the duration of the previous one.
+    pub async fn after(
+        &self,
+        revision: Revision,
+        last_pass: Duration,
+        is_requested: impl Fn(&Key) -> bool,
+    ) {
+        let debounce = last_pass.saturating_mul(DEBOUNCE_FACTOR).clamp(DEBOUNCE, MAX_DEBOUNCE);
         let is_input = |key: &Key| &*key.namespace == SYSTEM_NAMESPACE || is_requested(key);
         let mut cursors = [(SECRETS, revision), (CONFIG_MAPS, revision)];
         loop {
             self.any.notified().await;
-            sleep(DEBOUNCE).await;
+            sleep(debounce).await;
             if self.in_requests.load(Ordering::SeqCst) {
                 return;
             }
@@ -100,6 +112,19 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
+    async fn changes_wait_longer_after_a_slow_pass() {
+        let changes = Changes::subscribe(&Store::default());
+        let ms = Duration::from_millis;
+        for (last_pass, expected) in [(ms(1), DEBOUNCE), (ms(20), ms(980)), (ms(900), MAX_DEBOUNCE)]
+        {
+            let start = tokio::time::Instant::now();
+            changes.any.notify_one();
+            changes.after(0, last_pass, |_| false).await;
+            assert_eq!(start.elapsed(), expected);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn unrelated_secret_does_not_wake_the_issuer() {
         let store = Store::default();
         let changes = Changes::subscribe(&store);
@@ -110,7 +135,8 @@ mod tests {
             (3, Key::new(CONFIG_MAPS, SYSTEM_NAMESPACE, ledger::NAME), true),
             (4, Key::new(INGRESSES, "shop", "web"), true),
         ] {
-            let changed = changes.after(store.revision(), |key| &*key.name == "tls");
+            let changed =
+                changes.after(store.revision(), Duration::ZERO, |key| &*key.name == "tls");
             let create = Op::Create { key, header: Header::default(), bytes: "{}".into() };
             store.apply(
                 index,

@@ -14,9 +14,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use instant_acme::CertificateIdentifier;
 use kontiki_apimachinery::time::rfc3339;
 use kontiki_base::metrics::FAMILIES;
@@ -127,6 +127,7 @@ pub async fn run(context: Arc<Context>, local_by_default: bool) -> Infallible {
     let mut requests = Vec::new();
     let mut last_mode = None;
     loop {
+        let start = cluster.clock.monotonic();
         let are_requests_stale = changes.in_requests.swap(false, Ordering::SeqCst);
         let snapshot = cluster.snapshot();
         let now_ms = cluster.clock.unix_ms();
@@ -152,6 +153,7 @@ pub async fn run(context: Arc<Context>, local_by_default: bool) -> Infallible {
             drop(snapshot);
             last_mode = None;
         }
+        let elapsed = cluster.clock.monotonic().saturating_sub(start);
         let wake_at = Instant::now() + Duration::from_millis(wake_ms.saturating_sub(now_ms));
         let is_requested = |key: &Key| {
             scheduler.progress.contains_key(key)
@@ -160,8 +162,12 @@ pub async fn run(context: Arc<Context>, local_by_default: bool) -> Infallible {
         tokio::select! {
             biased;
             Some(outcome) = scheduler.jobs.next() => scheduler.finish(outcome),
-            () = changes.after(revision, is_requested) => {}
+            () = changes.after(revision, elapsed, is_requested) => {}
             () = sleep_until(wake_at) => {}
+        }
+        // Jobs that end together share the next pass.
+        while let Some(outcome) = scheduler.jobs.next().now_or_never().flatten() {
+            scheduler.finish(outcome);
         }
     }
 }
