@@ -22,7 +22,7 @@ use kontiki_base::resources::{
 };
 pub use names::{counted_resources, matching_names};
 use serde_json::Value;
-pub use usage::{is_charged, require_constrained_resources};
+pub use usage::{charged_until_ms, is_charged, require_constrained_resources};
 
 /// An object that may count against quotas.
 pub enum Subject<'a> {

@@ -45,17 +45,14 @@ pub(super) fn pod_usage(pod: &Pod, now_ms: u64) -> Amounts {
 /// Whether a pod still uses resources: it is neither terminated nor stuck in deletion beyond its
 /// grace period.
 pub fn is_charged(pod: &Pod, now_ms: u64) -> bool {
-    if pod.phase().is_terminal() {
-        return false;
-    }
-    let metadata = &pod.metadata;
-    match (&metadata.deletion_timestamp, metadata.deletion_grace_period_seconds) {
-        (Some(deleted), Some(grace)) => {
-            let end = time::unix_ms(deleted).saturating_add(grace.max(0).unsigned_abs() * 1000);
-            now_ms <= end
-        }
-        _ => true,
-    }
+    !pod.phase().is_terminal() && charged_until_ms(pod).is_none_or(|end_ms| now_ms <= end_ms)
+}
+
+/// The last moment at which a pod that is being deleted is charged.
+pub fn charged_until_ms(pod: &Pod) -> Option<u64> {
+    let deleted = pod.metadata.deletion_timestamp.as_ref()?;
+    let grace = pod.metadata.deletion_grace_period_seconds?;
+    Some(time::unix_ms(deleted).saturating_add(grace.max(0).unsigned_abs().saturating_mul(1000)))
 }
 
 /// Translates requests and limits into quota resource names.

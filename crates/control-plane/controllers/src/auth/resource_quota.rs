@@ -5,24 +5,29 @@
 //! with a conflict. A charge does not trigger a recount, which would cost more than the charge in a
 //! large namespace.
 
+mod pod_usage;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{
-    PersistentVolumeClaim, Pod, ResourceQuota, ResourceQuotaStatus, Service,
+    PersistentVolumeClaim, ResourceQuota, ResourceQuotaStatus, Service,
 };
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
-use kontiki_apimachinery::pod::totals::{Amounts, add, parse_list};
+use kontiki_apimachinery::pod::totals::{Amounts, parse_list};
 use kontiki_apimachinery::quantity::Quantity;
+use kontiki_apimachinery::selector::LabelSelector;
 use kontiki_base::resources::{
     EVENTS, PERSISTENT_VOLUME_CLAIMS, PODS, RESOURCE_CLAIMS, RESOURCE_QUOTAS, SERVICES,
 };
 use kontiki_policy::quota;
 use kontiki_policy::quota::Subject;
+use pod_usage::{PodUsage, add_times};
 
 use crate::framework::pods::header_phase;
 use crate::framework::prelude::*;
+use crate::framework::summary::Group;
 
 /// How often each quota is recounted (upstream's `--resource-quota-sync-period`). The recounts are
 /// spread over the period.
@@ -153,39 +158,39 @@ fn count(view: &View<'_>, quota: &Stored<ResourceQuota>) -> Result<Amounts, Erro
     let names = || hard.into_iter().flatten().map(|(name, _)| name.as_str());
     let namespace = Some(quota.namespace());
     let mut used: Amounts = names().map(|name| (name.to_owned(), Quantity::default())).collect();
-    let mut count = |subject: &Subject<'_>| {
+    let count = |used: &mut Amounts, subject: Subject<'_>, n_objects: usize| {
         if subject.is_in_scope(quota) {
             let mut usage = subject.usage(view.now_ms);
             usage.retain(|name, _| used.contains_key(name));
-            add(&mut used, &usage);
+            add_times(used, &usage, n_objects);
         }
     };
     for resource in quota::counted_resources(names()) {
         match &resource {
             PODS => {
-                for pod in view.list::<Pod>(namespace)? {
-                    count(&Subject::Pod(&pod));
-                }
+                let group = Group::selected_by(&quota.object, LabelSelector::everything());
+                let pods = view.summary::<PodUsage>(group, quota.spec.clone());
+                pods.check()?;
+                pods.add_to(&mut used);
             }
             SERVICES => {
                 for service in view.list::<Service>(namespace)? {
-                    count(&Subject::Service(&service));
+                    count(&mut used, Subject::Service(&service), 1);
                 }
             }
             PERSISTENT_VOLUME_CLAIMS => {
                 for claim in view.list::<PersistentVolumeClaim>(namespace)? {
-                    count(&Subject::Claim(&claim));
+                    count(&mut used, Subject::Claim(&claim), 1);
                 }
             }
             RESOURCE_CLAIMS => {
                 for claim in view.list::<ResourceClaim>(namespace)? {
-                    count(&Subject::ResourceClaim(&claim));
+                    count(&mut used, Subject::ResourceClaim(&claim), 1);
                 }
             }
             other => {
-                for _ in view.snapshot.list(other, namespace, None) {
-                    count(&Subject::Other(other));
-                }
+                let n_objects = view.snapshot.list(other, namespace, None).count();
+                count(&mut used, Subject::Other(other), n_objects);
             }
         }
     }

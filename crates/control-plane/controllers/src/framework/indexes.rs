@@ -15,10 +15,11 @@ use k8s_openapi::api::core::v1::{ReplicationController, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kontiki_apimachinery::selector::LabelSelector;
 use kontiki_queries::{GatewayIndex, HostIndex, IngressIndex, SelectorIndex};
-use kontiki_state::{Collection, Difference, Object, Revision};
+use kontiki_state::{Collection, Difference, Object, Revision, Snapshot};
 use serde::de::DeserializeOwned;
 
 use crate::WorkKey;
+use crate::framework::summary::Tracker;
 use crate::framework::view::{View, resource_of};
 use crate::network::ingress::ProxyAddresses;
 use crate::node::lifecycle::Zones;
@@ -33,6 +34,14 @@ pub struct Indexes {
     ingresses: RefCell<IngressIndex>,
     pub(crate) hosts: RefCell<HostIndex>,
     pub(crate) zones: RefCell<Zones>,
+    pub(crate) summaries: RefCell<Tracker>,
+}
+
+impl Indexes {
+    /// Releases the old versions of pods that the summaries would hold until their next use.
+    pub fn catch_up(&self, snapshot: &Snapshot) {
+        self.summaries.borrow_mut().catch_up(snapshot);
+    }
 }
 
 /// The selectors of one kind, as of a revision.
@@ -138,7 +147,7 @@ selects_by_spec!(DaemonSet, Deployment, ReplicaSet, StatefulSet);
 #[cfg(test)]
 mod tests {
     use kontiki_base::resources::{NAMESPACES, ResourceId, SERVICES};
-    use kontiki_state::{Header, Key, Snapshot};
+    use kontiki_state::{Header, Key};
     use serde_json::json;
 
     use super::*;

@@ -1,8 +1,6 @@
 //! Adoption and release: an owner adopts matching objects that have no controller, and releases
 //! objects that no longer match its selector (upstream's `ControllerRefManager`).
 
-use std::sync::Arc;
-
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::batch::v1::CronJob;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
@@ -20,7 +18,8 @@ use crate::framework::pods::controller_ref;
 use crate::framework::view::{Stored, View, controller_of, resource_of, typed, with_metadata};
 use crate::{Error, WorkKey};
 
-/// The owner's objects of type `T` after adoption and release, which are added to the plan.
+/// The owner's objects of type `T` after adoption and release, which are added to the plan. Pods
+/// are too many for this, and use `claimed_pods`.
 pub fn claim<O, T>(
     view: &View<'_>,
     owner: &Stored<O>,
@@ -31,43 +30,11 @@ where
     O: Resource + Metadata<Ty = ObjectMeta>,
     T: Resource + Metadata<Ty = ObjectMeta> + DeserializeOwned + Send + Sync + 'static,
 {
-    claim_named(view, owner, selector, &|_| true, plan)
-}
-
-/// Like `claim`, but for objects whose names are derived from their owner. Objects with other names
-/// are released and never adopted.
-pub fn claim_named<O, T>(
-    view: &View<'_>,
-    owner: &Stored<O>,
-    selector: &LabelSelector,
-    named: &dyn Fn(&str) -> bool,
-    plan: &mut Plan,
-) -> Result<Vec<Stored<T>>, Error>
-where
-    O: Resource + Metadata<Ty = ObjectMeta>,
-    T: Resource + Metadata<Ty = ObjectMeta> + DeserializeOwned + Send + Sync + 'static,
-{
-    let claimed = claim_objects::<O, T>(view, owner, selector, named, plan)?;
-    claimed.into_iter().map(typed).collect()
-}
-
-/// Like `claim_named`, but leaves the objects undecoded.
-pub fn claim_objects<O, T>(
-    view: &View<'_>,
-    owner: &Stored<O>,
-    selector: &LabelSelector,
-    named: &dyn Fn(&str) -> bool,
-    plan: &mut Plan,
-) -> Result<Vec<Arc<Object>>, Error>
-where
-    O: Resource + Metadata<Ty = ObjectMeta>,
-    T: Resource,
-{
     let is_owner_deleting = owner.metadata().deletion_timestamp.is_some();
     let mut claimed = Vec::new();
     for object in view.controlled_objects::<T>(owner.as_owner())? {
-        if selects(selector, &object.header.labels) && named(&object.key.name) {
-            claimed.push(object);
+        if selects(selector, &object.header.labels) {
+            claimed.push(typed(object)?);
         } else if !is_owner_deleting {
             release(&object, owner.uid(), plan);
         }
@@ -82,11 +49,10 @@ where
         let header = &object.header;
         if !header.deleting
             && !header.owners.contains(&owner.object.header.uid)
-            && named(&object.key.name)
             && is_orphan(&object)
         {
             adopt(&object, &to_value(&controller_ref(owner)), plan);
-            claimed.push(object);
+            claimed.push(typed(object)?);
         }
     }
     Ok(claimed)

@@ -1,5 +1,8 @@
-//! Properties of pods that several controllers need: whether a pod is active, ready or available,
+//! Properties of pods that several controllers need: whether a pod is ready or available,
 //! and the order in which pods are deleted.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
@@ -14,6 +17,7 @@ use serde_json::json;
 
 use crate::Error;
 use crate::framework::plan::{Plan, array_mut, to_value};
+use crate::framework::summary::Expiry;
 use crate::framework::view::{Stored, View, created_ms};
 
 /// The maximum length of a `generateName` prefix, which leaves room for the suffix.
@@ -68,11 +72,6 @@ pub fn is_bound(pod: &Pod) -> bool {
     node_name(pod).is_some()
 }
 
-/// Whether a pod is neither finished nor being deleted.
-pub fn is_active(pod: &Pod) -> bool {
-    !is_finished(pod) && pod.metadata.deletion_timestamp.is_none()
-}
-
 pub fn condition<'a>(pod: &'a Pod, type_: &str) -> Option<&'a PodCondition> {
     pod.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == type_)
 }
@@ -85,12 +84,6 @@ pub fn ready_since_ms(pod: &Pod) -> Option<u64> {
     Readiness::of(pod).since_ms
 }
 
-/// Whether a pod has been ready for `min_ready_seconds`. If it is still waiting for that, requeues
-/// the key.
-pub fn is_available(pod: &Pod, min_ready_seconds: i32, now_ms: u64, plan: &mut Plan) -> bool {
-    Readiness::of(pod).is_available(min_ready_seconds, now_ms, plan)
-}
-
 /// A pod's `Ready` condition.
 #[derive(Debug, Clone, Copy)]
 pub struct Readiness {
@@ -99,7 +92,7 @@ pub struct Readiness {
 }
 
 impl Readiness {
-    fn of(pod: &Pod) -> Self {
+    pub fn of(pod: &Pod) -> Self {
         Self::from_condition(condition(pod, "Ready"))
     }
 
@@ -142,13 +135,13 @@ impl Readiness {
     }
 
     /// Whether the pod has been ready for `min_ready_seconds`. If it is still waiting for that,
-    /// requeues the key.
-    pub fn is_available(self, min_ready_seconds: i32, now_ms: u64, plan: &mut Plan) -> bool {
-        let wait = self.available_in_ms(min_ready_seconds, now_ms);
-        if let Some(wait) = wait.filter(|wait| *wait > 0) {
-            plan.requeue_after_ms(wait);
+    /// also returns when the wait ends.
+    pub fn availability(self, min_ready_seconds: i32, now_ms: u64) -> (bool, Expiry) {
+        match self.available_in_ms(min_ready_seconds, now_ms) {
+            None => (false, None),
+            Some(0) => (true, None),
+            Some(wait_ms) => (false, Some(now_ms + wait_ms)),
         }
-        wait == Some(0)
     }
 }
 
@@ -200,34 +193,59 @@ fn deletion_cost(pod: &Pod) -> i32 {
     cost.and_then(|cost| cost.parse().ok()).unwrap_or(0)
 }
 
-/// Upstream's `ActivePodsWithRanks`: the smallest is deleted first. `rank` is the number of related
-/// pods on the node.
-pub fn deletion_rank(pod: &Pod, rank: usize, now_ms: u64) -> impl Ord + use<> {
-    let assigned = is_bound(pod);
-    let phase = match pod.phase() {
-        PodPhase::Pending => 0,
-        PodPhase::Unknown => 1,
-        _ => 2,
-    };
-    let newest_first = |since: Option<u64>| {
-        // Ages are compared on a logarithmic scale, as upstream does since LogarithmicScaleDown.
-        since.map_or(0, |since| {
-            let seconds = now_ms.saturating_sub(since) / 1000;
-            if seconds == 0 { 0 } else { 64 - seconds.leading_zeros() }
-        })
-    };
-    let created = pod.metadata.creation_timestamp.as_ref().map(unix_ms);
-    (
-        assigned,
-        phase,
-        is_ready(pod),
-        deletion_cost(pod),
-        std::cmp::Reverse(rank),
-        newest_first(ready_since_ms(pod)),
-        std::cmp::Reverse(restarts(pod)),
-        newest_first(created),
-        pod.metadata.uid.clone(),
-    )
+/// The properties of a pod that decide how early it is deleted when its owner has too many.
+#[derive(Debug, Clone)]
+pub struct DeletionOrder {
+    is_bound: bool,
+    phase: PodPhase,
+    ready_since_ms: Option<u64>,
+    cost: i32,
+    restarts: (i32, i32),
+    created_ms: Option<u64>,
+    uid: Arc<str>,
+}
+
+impl DeletionOrder {
+    pub fn of(pod: &Pod) -> Self {
+        Self {
+            is_bound: is_bound(pod),
+            phase: pod.phase(),
+            ready_since_ms: ready_since_ms(pod),
+            cost: deletion_cost(pod),
+            restarts: restarts(pod),
+            created_ms: pod.metadata.creation_timestamp.as_ref().map(unix_ms),
+            uid: pod.metadata.uid.as_deref().unwrap_or_default().into(),
+        }
+    }
+
+    /// Upstream's `ActivePodsWithRanks`: the smallest is deleted first. `n_related` is the number
+    /// of related pods on the node.
+    pub fn rank(&self, n_related: usize, now_ms: u64) -> impl Ord + use<> {
+        let phase = match self.phase {
+            PodPhase::Pending => 0,
+            PodPhase::Unknown => 1,
+            _ => 2,
+        };
+        let newest_first = |since: Option<u64>| {
+            // Ages are compared on a logarithmic scale, as upstream does since
+            // LogarithmicScaleDown.
+            since.map_or(0, |since| {
+                let seconds = now_ms.saturating_sub(since) / 1000;
+                if seconds == 0 { 0 } else { 64 - seconds.leading_zeros() }
+            })
+        };
+        (
+            self.is_bound,
+            phase,
+            self.ready_since_ms.is_some(),
+            self.cost,
+            Reverse(n_related),
+            newest_first(self.ready_since_ms),
+            Reverse(self.restarts),
+            newest_first(self.created_ms),
+            Arc::clone(&self.uid),
+        )
+    }
 }
 
 /// A pod from a template. The write path completes its `generateName`.
@@ -347,7 +365,7 @@ mod tests {
 
     #[test]
     fn restarts_of_sidecars_break_ties_in_the_order_of_deletion() {
-        let rank = |uid, restarts| deletion_rank(&pod_with_sidecar(uid, restarts), 0, 0);
+        let rank = |uid, restarts| DeletionOrder::of(&pod_with_sidecar(uid, restarts)).rank(0, 0);
         assert!(rank("b", [0, 1, 0]) < rank("a", [5, 0, 0]));
         assert!(rank("b", [0, 0, 1]) < rank("a", [0, 5, 0]));
     }

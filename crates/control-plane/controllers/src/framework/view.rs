@@ -98,6 +98,13 @@ impl<T> Clone for Stored<T> {
     }
 }
 
+/// Two values are equal if they are the same revision of the same object.
+impl<T> PartialEq for Stored<T> {
+    fn eq(&self, other: &Self) -> bool {
+        self.object.revision == other.object.revision && self.object.key == other.object.key
+    }
+}
+
 impl<T> Deref for Stored<T> {
     type Target = T;
 

@@ -295,10 +295,14 @@ fn finalize(
     } else if has_finalizer(meta, FOREGROUND_FINALIZER) {
         let mut blocked = false;
         for dependent in &dependents {
-            let references = metadata(dependent)?.owner_references.unwrap_or_default();
-            blocked |= references.iter().any(|reference| {
-                reference.uid == *object.header.uid && reference.block_owner_deletion == Some(true)
-            });
+            // This runs again for each dependent that disappears, so it decodes as few as it can.
+            if !blocked {
+                let references = metadata(dependent)?.owner_references.unwrap_or_default();
+                blocked = references.iter().any(|reference| {
+                    reference.uid == *object.header.uid
+                        && reference.block_owner_deletion == Some(true)
+                });
+            }
             if !dependent.header.deleting {
                 collect(view, dependent, &metadata(dependent)?, plan)?;
             }

@@ -13,7 +13,7 @@ use kontiki_base::resources::NODES;
 use kontiki_queries::cluster_settings;
 
 use crate::framework::prelude::*;
-use crate::network::service_endpoints::{Port, selected_pods, selector};
+use crate::network::service_endpoints::{Port, selector};
 
 /// How often such a Service is reconciled. Polling is needed, because changes to the nodes and to
 /// the replicas' addresses do not trigger a reconciliation.
@@ -60,8 +60,8 @@ fn component(service: &Stored<Service>) -> Option<Component> {
     }
 }
 
-/// The endpoints of one IP family. The list is empty if the Service selects pods, because the user
-/// then runs the real component.
+/// The endpoints of one IP family. They only apply if the Service selects no pods, because the user
+/// otherwise runs the real component.
 pub fn component_endpoints(
     view: &View<'_>,
     service: &Stored<Service>,
@@ -70,9 +70,6 @@ pub fn component_endpoints(
     let Some(component) = component(service) else {
         return Vec::new();
     };
-    if !selected_pods(view, service, true).is_empty() {
-        return Vec::new();
-    }
     let mut endpoints: Vec<ComponentEndpoint> = match component {
         Component::ControlPlane => {
             let replica = |(ip, port): &(String, u16)| ComponentEndpoint {

@@ -1,5 +1,5 @@
-//! The parts of a pod that its endpoints are built from. A Service's reconcile reads all of its
-//! pods, and a whole pod takes several times as long to decode, and many times the memory.
+//! The parts of a pod that its endpoints are built from. A whole pod takes several times as long
+//! to decode, and many times the memory.
 
 use std::sync::Arc;
 

@@ -2,8 +2,10 @@
 //! slices as possible.
 
 mod hints;
+mod placement;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Service;
@@ -11,13 +13,14 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointSlic
 use kontiki_apimachinery::field_path::OrEmpty;
 use kontiki_base::resources::{ENDPOINT_SLICES, NODES, PODS, SERVICES};
 use kontiki_state::Event;
+use placement::Placement;
 
 use crate::framework::pods::controller_ref;
 use crate::framework::prelude::*;
 use crate::network::component_endpoints::{RESYNC_MS, component_endpoints, selects_component};
 use crate::network::endpoint_pod::EndpointPod;
 use crate::network::service_endpoints::{
-    MANAGED_BY, Port, SERVICE_NAME, pod_to_services, ports_on, publishes_not_ready, selected_pods,
+    MANAGED_BY, Port, SERVICE_NAME, pod_to_services, ports_on, publishes_not_ready, selected_group,
     selector, stops_pod,
 };
 
@@ -69,29 +72,30 @@ impl Controller for EndpointSliceController {
         let slices = owned_slices(view, &service)?;
         let spec = service.spec.as_ref();
         let external = spec.and_then(|spec| spec.type_.as_deref()) == Some("ExternalName");
-        if selector(&service).is_none() || external {
-            if external {
-                for slice in &slices {
-                    plan.delete(&slice.object);
-                }
-            }
+        if external {
+            slices.iter().for_each(|slice| plan.delete(slice));
             return Ok(plan);
         }
+        let Some(selector) = selector(&service) else {
+            return Ok(plan);
+        };
         if hints::is_proportional(&service) {
             plan.requeue_after_ms(HINTS_RESYNC_MS);
         }
         if selects_component(&service) {
             plan.requeue_after_ms(RESYNC_MS);
         }
-        let families = spec
-            .and_then(|spec| spec.ip_families.clone())
-            .filter(|families| !families.is_empty())
-            .unwrap_or_else(|| vec!["IPv4".into()]);
+        let group = selected_group(&service, selector);
+        let placement = view.summary::<Placement>(group, service.clone());
+        let unsettled = slices.into_iter().filter(|slice| !placement.is_settled(slice));
+        let slices = unsettled.map(typed).collect::<Result<Vec<Stored<EndpointSlice>>, _>>()?;
+        let families = families(&service);
         let obsolete = slices.iter().filter(|slice| !families.contains(&slice.address_type));
         obsolete.for_each(|slice| plan.delete(&slice.object));
         for family in &families {
             let of_family = slices.iter().filter(|slice| slice.address_type == *family);
-            reconcile_family(view, &service, family, of_family.collect(), &mut plan);
+            let slices = of_family.cloned().collect();
+            reconcile_family(view, &service, &placement, family, slices, &mut plan)?;
         }
         Ok(plan)
     }
@@ -105,32 +109,46 @@ fn slice_to_service(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
     service.map(|name| WorkKey::new(object.key.namespace.clone(), name)).into_iter().collect()
 }
 
-fn owned_slices(
-    view: &View<'_>,
-    service: &Stored<Service>,
-) -> Result<Vec<Stored<EndpointSlice>>, Error> {
-    let mut slices = view.controlled::<EndpointSlice>(service.as_owner())?;
-    slices.retain(|slice| {
-        slice.object.header.label(MANAGED_BY) == Some(MANAGER)
-            && slice.metadata.deletion_timestamp.is_none()
-    });
+/// The address families of a Service, as in a slice's `addressType`.
+fn families(service: &Service) -> Vec<String> {
+    let families = service.spec.as_ref().and_then(|spec| spec.ip_families.clone());
+    families.filter(|families| !families.is_empty()).unwrap_or_else(|| vec!["IPv4".into()])
+}
+
+fn owned_slices(view: &View<'_>, service: &Stored<Service>) -> Result<Vec<Arc<Object>>, Error> {
+    let mut slices = view.controlled_objects::<EndpointSlice>(service.as_owner())?;
+    slices
+        .retain(|slice| slice.header.label(MANAGED_BY) == Some(MANAGER) && !slice.header.deleting);
     Ok(slices)
 }
 
-/// The desired endpoints, grouped by their ports.
+/// The desired endpoints outside of settled slices, grouped by their ports. If they do not fit into
+/// `slices`, adds settled slices with room to that list, and their endpoints to the result.
 fn desired_endpoints(
     view: &View<'_>,
     service: &Stored<Service>,
+    placement: &Placement,
     v6: bool,
-) -> BTreeMap<Vec<Port>, Vec<Endpoint>> {
+    slices: &mut Vec<Stored<EndpointSlice>>,
+) -> Result<BTreeMap<Vec<Port>, Vec<Endpoint>>, Error> {
+    let endpoint_of = |pod: &EndpointPod| Some(endpoint(view, service, pod, pod.ip(v6)?));
     let mut groups: BTreeMap<Vec<Port>, Vec<Endpoint>> = BTreeMap::new();
-    for pod in selected_pods(view, service, true) {
-        if let Some(ip) = pod.ip(v6) {
-            let endpoint = endpoint(view, service, &pod, ip);
-            groups.entry(ports_on(service, &pod)).or_default().push(endpoint);
+    for pod in placement.unplaced(v6) {
+        groups.entry(ports_on(service, pod)).or_default().extend(endpoint_of(pod));
+    }
+    if placement.has_settled(v6) {
+        for (ports, endpoints) in &mut groups {
+            let n_slices = slices.iter().filter(|slice| Port::of_slice(slice) == *ports).count();
+            let n_left = endpoints.len().saturating_sub(n_slices * MAX_PER_SLICE);
+            for slice in placement.slices_with_room(v6, ports, n_left) {
+                slices.push(typed(Arc::clone(&slice.object))?);
+                endpoints.extend(placement.pods_in(slice).filter_map(endpoint_of));
+            }
         }
     }
-    for component in component_endpoints(view, service, v6) {
+    let components =
+        if placement.has_pods() { Vec::new() } else { component_endpoints(view, service, v6) };
+    for component in components {
         let ready =
             EndpointConditions { ready: Some(true), serving: Some(true), terminating: Some(false) };
         let target_ref = component.reference();
@@ -144,7 +162,7 @@ fn desired_endpoints(
     }
     let mut all: Vec<&mut Endpoint> = groups.values_mut().flatten().collect();
     hints::set(view, service, &mut all);
-    groups
+    Ok(groups)
 }
 
 fn endpoint(view: &View<'_>, service: &Stored<Service>, pod: &EndpointPod, ip: &str) -> Endpoint {
@@ -179,16 +197,19 @@ fn key_of(endpoint: &Endpoint) -> (String, String) {
 fn reconcile_family(
     view: &View<'_>,
     service: &Stored<Service>,
+    placement: &Placement,
     family: &str,
-    slices: Vec<&Stored<EndpointSlice>>,
+    mut slices: Vec<Stored<EndpointSlice>>,
     plan: &mut Plan,
-) {
-    let mut groups = desired_endpoints(view, service, family == "IPv6");
-    if groups.is_empty() {
-        groups.insert(Vec::new(), Vec::new()); // a Service without endpoints has one empty placeholder slice
+) -> Result<(), Error> {
+    let v6 = family == "IPv6";
+    let mut groups = desired_endpoints(view, service, placement, v6, &mut slices)?;
+    if groups.is_empty() && !placement.has_settled(v6) {
+        // A Service without endpoints has one empty placeholder slice.
+        groups.insert(Vec::new(), Vec::new());
     }
     let mut by_ports: BTreeMap<Vec<Port>, Vec<&Stored<EndpointSlice>>> = BTreeMap::new();
-    for slice in slices {
+    for slice in &slices {
         by_ports.entry(Port::of_slice(slice)).or_default().push(slice);
     }
     let idle = by_ports.extract_if(.., |ports, _| !groups.contains_key(ports));
@@ -198,6 +219,7 @@ fn reconcile_family(
         pack(service, family, &ports, endpoints, &existing, &mut spare, plan);
     }
     spare.iter().for_each(|slice| plan.delete(&slice.object));
+    Ok(())
 }
 
 /// Distributes endpoints over slices. Existing endpoints stay in their slice. New ones fill the

@@ -1,6 +1,7 @@
 //! Endpoints, the predecessor of EndpointSlices: one object for each Service with a selector.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{
@@ -12,9 +13,12 @@ use kontiki_state::Event;
 use serde_json::Value;
 
 use crate::framework::prelude::*;
+use crate::framework::summary::{Expiry, Summary};
 use crate::network::component_endpoints::{RESYNC_MS, component_endpoints, selects_component};
+use crate::network::endpoint_pod::EndpointPod;
 use crate::network::service_endpoints::{
-    Port, pod_to_services, ports_on, publishes_not_ready, selected_pods, selector, stops_pod,
+    Port, pod_to_services, ports_on, publishes_not_ready, read_pod, selected_group, selector,
+    stops_pod,
 };
 
 const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
@@ -57,13 +61,15 @@ impl Controller for EndpointsController {
             }
             return Ok(plan);
         };
-        if selector(&service).is_none() {
+        let Some(selector) = selector(&service) else {
             return Ok(plan);
-        }
+        };
         if selects_component(&service) {
             plan.requeue_after_ms(RESYNC_MS);
         }
-        let (subsets, is_over) = subsets(view, &service);
+        let group = selected_group(&service, selector);
+        let pods = view.summary::<ListedPods>(group, publishes_not_ready(&service));
+        let (subsets, is_over) = subsets(view, &service, &pods);
         let annotations =
             is_over.then(|| BTreeMap::from([(OVER_CAPACITY.into(), "truncated".into())]));
         let mut labels = service.metadata.labels.clone().unwrap_or_default();
@@ -108,6 +114,45 @@ fn is_managed(endpoints: &Stored<Endpoints>) -> bool {
     endpoints.object.header.label(MANAGED_BY).is_some()
 }
 
+/// The pods that a Service's Endpoints may list.
+#[derive(Default)]
+struct ListedPods {
+    lists_terminating: bool,
+    ready: BTreeMap<Arc<str>, EndpointPod>,
+    not_ready: BTreeMap<Arc<str>, EndpointPod>,
+    /// The terminating pods that are not listed.
+    unlisted: BTreeSet<Arc<str>>,
+}
+
+impl Summary for ListedPods {
+    type Inputs = bool;
+
+    fn new(lists_terminating: bool) -> Self {
+        Self { lists_terminating, ..Self::default() }
+    }
+
+    fn insert(&mut self, view: &View<'_>, object: Arc<Object>) -> Result<Expiry, Error> {
+        let name = Arc::clone(&object.key.name);
+        let Some(pod) = read_pod(view, object) else {
+            return Ok(None);
+        };
+        if pod.object.header.deleting && !self.lists_terminating {
+            self.unlisted.insert(name);
+        } else if pod.is_ready() {
+            self.ready.insert(name, pod);
+        } else {
+            self.not_ready.insert(name, pod);
+        }
+        Ok(None)
+    }
+
+    fn remove(&mut self, name: &str) {
+        self.ready.remove(name);
+        self.not_ready.remove(name);
+        self.unlisted.remove(name);
+    }
+}
+
 #[derive(Default)]
 struct Addresses {
     ready: Vec<EndpointAddress>,
@@ -116,7 +161,11 @@ struct Addresses {
 
 /// The addresses of a Service by their ports, and whether some were omitted because there are too
 /// many.
-fn subsets(view: &View<'_>, service: &Stored<Service>) -> (Option<Vec<EndpointSubset>>, bool) {
+fn subsets(
+    view: &View<'_>,
+    service: &Stored<Service>,
+    pods: &ListedPods,
+) -> (Option<Vec<EndpointSubset>>, bool) {
     let include_not_ready = publishes_not_ready(service);
     let spec = service.spec.as_ref();
     let families = spec.and_then(|spec| spec.ip_families.as_ref());
@@ -124,16 +173,13 @@ fn subsets(view: &View<'_>, service: &Stored<Service>) -> (Option<Vec<EndpointSu
     let ports = spec.and_then(|spec| spec.ports.as_ref());
     let has_ports = ports.is_some_and(|ports| !ports.is_empty());
     let mut groups: BTreeMap<Vec<Port>, Addresses> = BTreeMap::new();
-    let mut pods = selected_pods(view, service, include_not_ready);
-    let components = component_endpoints(view, service, v6);
-    let is_over = pods.len() + components.len() > CAPACITY;
-    if is_over {
-        pods.sort_by_key(|pod| !pod.is_ready());
-        pods.truncate(CAPACITY);
-    }
-    for pod in pods {
+    let n_pods = pods.ready.len() + pods.not_ready.len();
+    let has_pods = n_pods > 0 || !pods.unlisted.is_empty();
+    let components = if has_pods { Vec::new() } else { component_endpoints(view, service, v6) };
+    let is_over = n_pods + components.len() > CAPACITY;
+    for pod in pods.ready.values().chain(pods.not_ready.values()).take(CAPACITY) {
         let Some(ip) = pod.ip(v6) else { continue };
-        let ports = ports_on(service, &pod);
+        let ports = ports_on(service, pod);
         // A pod without a matching port is only listed if the Service has no ports, as a headless
         // one may.
         if ports.is_empty() && has_ports {

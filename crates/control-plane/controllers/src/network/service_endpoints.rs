@@ -1,15 +1,18 @@
 //! The pods and ports of a Service, for both Endpoints and EndpointSlices.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::api::discovery::v1::{EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kontiki_apimachinery::selector::LabelSelector;
 use kontiki_base::resources::PODS;
 use kontiki_state::{Event, EventKind};
 
 use crate::framework::pods::{header_phase, may_have_address};
 use crate::framework::prelude::*;
+use crate::framework::summary::Group;
 use crate::network::endpoint_pod::EndpointPod;
 
 /// The label of an EndpointSlice with the name of its controller.
@@ -75,32 +78,19 @@ pub fn selector(service: &Service) -> Option<&BTreeMap<String, String>> {
     (!selector.is_empty()).then_some(selector)
 }
 
-/// The pods that the Service selects, that have an address, and are neither finished nor stopped.
-pub fn selected_pods(
-    view: &View<'_>,
-    service: &Stored<Service>,
-    with_terminating: bool,
-) -> Vec<EndpointPod> {
-    let Some(selector) = selector(service) else {
-        return Vec::new();
-    };
-    let labels: Vec<(&str, &str)> =
-        selector.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
-    let mut pods = Vec::new();
-    for object in view.snapshot.by_labels(PODS, service.namespace(), &labels) {
-        if (object.header.deleting && !with_terminating)
-            || !may_have_address(&object)
-            || header_phase(&object).is_terminal()
-        {
-            continue;
-        }
-        match EndpointPod::decode(object) {
-            Ok(pod) if pod.has_ip() && !pod.is_stopped() => pods.push(pod),
-            Ok(_) => {}
-            Err(error) => (view.on_decode_error)(&error),
-        }
+/// The pods that a Service with this selector selects.
+pub fn selected_group(service: &Stored<Service>, selector: &BTreeMap<String, String>) -> Group {
+    Group::selected_by(&service.object, LabelSelector::from_map(selector))
+}
+
+/// Reads a pod that has an address, and is neither finished nor stopped. Other pods are not
+/// endpoints.
+pub fn read_pod(view: &View<'_>, object: Arc<Object>) -> Option<EndpointPod> {
+    if !may_have_address(&object) || header_phase(&object).is_terminal() {
+        return None;
     }
-    pods
+    let pod = EndpointPod::decode(object).inspect_err(view.on_decode_error).ok()?;
+    (pod.has_ip() && !pod.is_stopped()).then_some(pod)
 }
 
 /// The Service's ports on a pod; a named target port that the pod lacks is left out.
@@ -138,8 +128,6 @@ pub fn publishes_not_ready(service: &Service) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use kontiki_state::{Header, Key};
 
     use super::*;

@@ -152,7 +152,8 @@ fn waiting_pods(view: &View<'_>, template: &Object) -> Vec<WorkKey> {
             })
         })
     };
-    pods.filter(waits).map(|pod| WorkKey::for_object(&pod)).collect()
+    let candidates = pods.filter(|pod| may_have_claims(pod));
+    candidates.filter(waits).map(|pod| WorkKey::for_object(&pod)).collect()
 }
 
 impl Controller for ClaimConsumers {

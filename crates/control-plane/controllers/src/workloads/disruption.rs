@@ -6,21 +6,24 @@
 
 mod expected;
 mod stale;
+mod summary;
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kontiki_apimachinery::selector::LabelSelector;
 use kontiki_apimachinery::time::rfc3339;
 use kontiki_base::resources::{POD_DISRUPTION_BUDGETS, PODS};
 use kontiki_kinds::cluster::pod_disruption_budget::{set_condition, update_condition};
-use kontiki_queries::selector::selected;
 use serde_json::json;
 
 pub use self::stale::StaleTargets;
-use crate::framework::pods::is_ready;
+use self::summary::BudgetPods;
+use crate::framework::indexes::Selects;
+use crate::framework::plan::EventRecord;
 use crate::framework::prelude::*;
+use crate::framework::summary::Group;
 
 /// How long an evicted pod that has not been deleted yet counts as disrupted.
 const DELETION_TIMEOUT_MS: u64 = 120_000;
@@ -42,15 +45,15 @@ impl Controller for DisruptionController {
         let Some(budget) = budget.filter(|it| it.metadata.deletion_timestamp.is_none()) else {
             return Ok(plan);
         };
-        let pods = match pods_of(view, &budget) {
-            Ok(pods) => pods,
-            Err(error) => {
-                (view.on_decode_error)(&error);
-                fail_safe(view, &budget, &error.to_string(), &mut plan);
-                return Ok(plan);
-            }
-        };
-        if pods.is_empty() {
+        // A missing selector selects nothing, and an empty one selects everything.
+        let selector = budget.selector().unwrap_or_else(LabelSelector::nothing);
+        let pods = view.summary::<BudgetPods>(Group::selected_by(&budget.object, selector), ());
+        if let Err(error) = pods.check() {
+            (view.on_decode_error)(&error);
+            fail_safe(view, &budget, &error.to_string(), &mut plan);
+            return Ok(plan);
+        }
+        if pods.by_name.is_empty() {
             plan.event(&budget, "NoPods", "No matching pods found");
         }
         match expected::count(view, &budget, &pods)? {
@@ -72,24 +75,14 @@ fn budgets_of(view: &View<'_>, pod: &Object) -> Vec<WorkKey> {
     view.selecting::<PodDisruptionBudget>(pod)
 }
 
-/// The pods that a budget selects. A missing selector selects nothing, and an empty one selects
-/// everything.
-fn pods_of(view: &View<'_>, budget: &Budget) -> Result<Vec<Stored<Pod>>, Error> {
-    let Some(selector) = budget.spec.as_ref().and_then(|it| it.selector.as_ref()) else {
-        return Ok(Vec::new());
-    };
-    let pods = selected(view.snapshot, PODS, budget.namespace(), selector);
-    pods.into_iter().map(typed::<Pod>).collect()
-}
-
 fn update(
     view: &View<'_>,
     budget: &Budget,
-    pods: &[Stored<Pod>],
+    pods: &BudgetPods,
     expected: &expected::Expected,
     plan: &mut Plan,
 ) {
-    if !expected.unmanaged.is_empty() {
+    if expected.has_unmanaged {
         let message = format!(
             "Pods selected by this PodDisruptionBudget (selector: {}) were found to be unmanaged. As a result, the \
              status of the PDB cannot be calculated correctly, which may result in undefined behavior. To account for \
@@ -99,12 +92,9 @@ fn update(
         plan.warn(budget, "UnmanagedPods", message);
     }
     let disrupted = disrupted(view, budget, pods, plan);
-    let is_healthy = |pod: &&Stored<Pod>| {
-        pod.metadata.deletion_timestamp.is_none()
-            && !disrupted.contains_key(pod.name())
-            && is_ready(pod)
-    };
-    let healthy = i32::try_from(pods.iter().filter(is_healthy).count()).unwrap_or(i32::MAX);
+    let n_disrupted =
+        disrupted.keys().filter(|name| pods.by_name[name.as_str()].is_healthy).count();
+    let healthy = i32::try_from(pods.n_healthy - n_disrupted).unwrap_or(i32::MAX);
     let spare = (healthy - expected.desired_healthy).max(0);
     // A budget without pods allows no disruptions, because its first pods may appear before the
     // next reconcile.
@@ -133,16 +123,14 @@ fn update(
 fn disrupted(
     view: &View<'_>,
     budget: &Budget,
-    pods: &[Stored<Pod>],
+    pods: &BudgetPods,
     plan: &mut Plan,
 ) -> BTreeMap<String, Time> {
     let mut pending = BTreeMap::new();
     let recorded = budget.status.as_ref().and_then(|status| status.disrupted_pods.as_ref());
-    for pod in pods {
-        if pod.metadata.deletion_timestamp.is_some() {
-            continue;
-        }
-        let Some(since) = recorded.and_then(|recorded| recorded.get(pod.name())) else {
+    for (pod_name, since) in recorded.into_iter().flatten() {
+        let pod = pods.by_name.get(pod_name.as_str());
+        let Some(pod) = pod.filter(|pod| !pod.object.header.deleting) else {
             continue;
         };
         let until_ms = unix_ms(since) + DELETION_TIMEOUT_MS;
@@ -151,10 +139,10 @@ fn disrupted(
             let name = budget.name();
             let message =
                 format!("Pod was expected by PDB {namespace}/{name} to be deleted but it wasn't");
-            plan.warn(pod, "NotDeleted", message);
+            plan.events.push(EventRecord::new(&pod.object, true, "NotDeleted", message));
         } else {
             plan.requeue_after_ms(until_ms - view.now_ms + 1);
-            pending.insert(pod.name().to_owned(), since.clone());
+            pending.insert(pod_name.clone(), since.clone());
         }
     }
     pending

@@ -12,21 +12,27 @@ mod per_index;
 mod pods;
 mod status;
 mod success_policy;
+mod summary;
+
+use std::collections::BTreeSet;
 
 use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus, UncountedTerminatedPods};
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kontiki_apimachinery::label_selector;
 use kontiki_base::resources::{JOBS, PODS};
 pub use orphans::JobOrphans;
+use summary::{JobPod, JobPods, Rules};
 
-use crate::framework::ownership::{claim, owner_keys};
+use crate::framework::claimed_pods::claim_pods;
+use crate::framework::ownership::owner_keys;
 use crate::framework::plan::Write;
-use crate::framework::pods::is_active;
 use crate::framework::prelude::*;
+use crate::framework::ranges::Ranges;
 
 /// The finalizer of pods that have not been counted yet.
 const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
+/// The maximum number of pods that one reconcile creates, deletes or releases without counting them.
+const BURST: usize = 500;
 
 pub struct JobController;
 
@@ -35,10 +41,14 @@ struct Reconciler<'a> {
     job: Stored<Job>,
     spec: JobSpec,
     status: JobStatus,
-    pods: Vec<Stored<Pod>>,
+    /// `status.completedIndexes`.
+    completed_indexes: Ranges,
+    /// `status.failedIndexes`: the indexes that are no longer retried.
+    failed_indexes: Ranges,
+    pods: &'a JobPods,
     plan: Plan,
-    /// Tracked pods that this reconcile has not counted.
-    uncounted: Vec<Stored<Pod>>,
+    /// The names of the pods that this reconcile has counted.
+    counted: BTreeSet<&'a str>,
     /// The size in bytes of the pods counted so far.
     counted_bytes: usize,
     /// Whether more pods have finished than one reconcile can count.
@@ -70,16 +80,24 @@ impl Controller for JobController {
         if label_selector::is_empty(&selector) {
             return Err(Error::Invalid(format!("job {} selects all pods", job.name())));
         }
-        let pods = claim::<Job, Pod>(view, &job, &selector, &mut plan)?;
+        let pods = claim_pods::<_, JobPods>(view, &job, &selector, Rules::of(&spec), &mut plan)?;
         let status = job.status.clone().unwrap_or_default();
+        let read_indexes = |text: &Option<String>| {
+            let mut indexes = indexes::parse(text.as_deref().unwrap_or_default());
+            // `spec.completions` may have been reduced.
+            indexes.truncate(spec.completions.unwrap_or(0));
+            indexes
+        };
         let mut work = Reconciler {
             view,
+            completed_indexes: read_indexes(&status.completed_indexes),
+            failed_indexes: read_indexes(&status.failed_indexes),
             job,
             spec,
             status,
-            pods,
+            pods: &pods,
             plan,
-            uncounted: Vec::new(),
+            counted: BTreeSet::new(),
             counted_bytes: 0,
             is_counting_behind: false,
         };
@@ -105,22 +123,16 @@ impl Reconciler<'_> {
         self.spec.suspend == Some(true)
     }
 
-    /// Whether replacement waits until a pod has failed. Otherwise a terminating pod counts as
-    /// failed at once.
-    fn replaces_only_failed(&self) -> bool {
-        self.spec.pod_failure_policy.is_some()
-            || self.spec.pod_replacement_policy.as_deref() == Some("Failed")
+    fn n_active(&self) -> i32 {
+        self.pods.active.len() as i32
     }
 
-    fn active(&self) -> Vec<Stored<Pod>> {
-        self.pods.iter().filter(|pod| is_active(pod)).cloned().collect()
+    fn n_terminating(&self) -> i32 {
+        self.pods.n_terminating as i32
     }
 
-    fn terminating(&self) -> i32 {
-        let terminating = self.pods.iter().filter(|pod| {
-            pod.metadata.deletion_timestamp.is_some() && !crate::framework::pods::is_finished(pod)
-        });
-        terminating.count() as i32
+    fn n_failed_indexes(&self) -> i32 {
+        i32::try_from(self.failed_indexes.count()).unwrap_or(i32::MAX)
     }
 
     fn sync(&mut self) {
@@ -131,20 +143,19 @@ impl Reconciler<'_> {
         let others = std::mem::take(&mut self.plan.writes);
         let policy_failure = self.count_finished();
         let ending = self.outcome(policy_failure);
-        let rest = match &ending {
+        let rest: Vec<&JobPod> = match &ending {
             Some(ending) => self.count_rest(ending.success),
             None => Vec::new(),
         };
         let counted = std::mem::replace(&mut self.plan.writes, others);
-        let active = self.active();
         if let Some(ending) = ending {
             rest.iter().for_each(|pod| self.release_or_delete(pod));
             self.finish(&ending);
         } else if self.suspended() {
-            self.suspend(&active);
+            self.suspend();
         } else if !self.is_counting_behind {
             self.resume();
-            self.manage(&active);
+            self.manage();
             self.track();
         }
         self.write_status(counted);
@@ -153,13 +164,10 @@ impl Reconciler<'_> {
     /// Plans the status update and the release of the counted pods first, so that truncating the
     /// plan cannot separate them.
     fn write_status(&mut self, counted: Vec<Write>) {
-        let active = self.active();
-        let ready =
-            active.iter().filter(|pod| crate::framework::pods::is_ready(pod)).count() as i32;
         let finished = status::is_finished(&self.status);
-        self.status.active = (!active.is_empty() && !finished).then_some(active.len() as i32);
-        self.status.ready = Some(if finished { 0 } else { ready });
-        self.status.terminating = Some(if finished { 0 } else { self.terminating() });
+        self.status.active = (self.n_active() > 0 && !finished).then_some(self.n_active());
+        self.status.ready = Some(if finished { 0 } else { self.pods.n_ready as i32 });
+        self.status.terminating = Some(if finished { 0 } else { self.n_terminating() });
         let status = self.status.clone();
         let others = std::mem::replace(&mut self.plan.writes, counted);
         self.plan.atomic = true;

@@ -1,6 +1,8 @@
 //! Maintains a number of interchangeable pods, with adoption and release by selector. Shared by
 //! ReplicaSets and ReplicationControllers, which differ only in their types.
 
+mod summary;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -9,16 +11,13 @@ use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::{Metadata, Resource};
 use kontiki_apimachinery::label_selector;
-use kontiki_queries::selector::selects;
 use kontiki_scheme::kind::Subresource;
 use serde::de::DeserializeOwned;
+use summary::{Counts, Replica, Replicas, Rules, is_active};
 
 use crate::commit::REPLICA_FAILURE;
-use crate::framework::ownership::claim_objects;
-use crate::framework::pods::{
-    Readiness, burst, controller_ref, deletion_rank, from_template, header_node_name, header_phase,
-    name_prefix,
-};
+use crate::framework::claimed_pods::claim_pods;
+use crate::framework::pods::{burst, controller_ref, from_template, header_node_name, name_prefix};
 use crate::framework::prelude::*;
 use crate::framework::view::OwnerId;
 
@@ -56,23 +55,30 @@ pub fn reconcile<T: Replicated>(view: &View<'_>, key: &WorkKey) -> Result<Plan, 
     if label_selector::is_empty(&desired.selector) {
         return Ok(plan);
     }
-    let claimed = claim_objects::<T, Pod>(view, &set, &desired.selector, &|_| true, &mut plan)?;
-    let terminating = claimed
-        .iter()
-        .filter(|pod| pod.header.deleting && !header_phase(pod).is_terminal())
-        .count();
-    let mut active: Vec<Arc<Object>> = claimed.into_iter().filter(|pod| is_active(pod)).collect();
+    let metadata = desired.template.and_then(|template| template.metadata.as_ref());
+    let rules = Rules {
+        template_labels: metadata.and_then(|metadata| metadata.labels.clone()).unwrap_or_default(),
+        min_ready_seconds: desired.min_ready_seconds,
+    };
+    let pods = claim_pods::<T, Replicas>(view, &set, &desired.selector, rules, &mut plan)?;
+    let mut counts = pods.counts;
+    let n_active = pods.active.len();
     let count = usize::try_from(desired.replicas).unwrap_or(0);
     if set.metadata().deletion_timestamp.is_none() {
-        if active.len() < count {
-            let missing = (count - active.len()).min(burst(&set.object, BURST));
+        if n_active < count {
+            let missing = (count - n_active).min(burst(&set.object, BURST));
             create_pods(&set, &desired, missing, &mut plan);
-        } else if active.len() > count {
-            let excess = (active.len() - count).min(BURST);
-            active = delete_pods(view, &set, &active, excess, &mut plan)?;
+        } else if n_active > count {
+            for pod in doomed(view, &set, &pods, (n_active - count).min(BURST))? {
+                plan.delete(&pod.object);
+                let message = format!("Deleted pod: {}", pod.object.key.name);
+                plan.event(&set, "SuccessfulDelete", message);
+                // The status does not count deleted pods.
+                counts.count(pod, -1);
+            }
         }
     }
-    let mut status = status(view, &set, &desired, &active, terminating, &mut plan)?;
+    let mut status = status(&set, &desired, counts, pods.terminating.len());
     let stored = set.stored_status()?;
     // `commit` adds this condition again if creations are refused.
     status.conditions = stored.as_ref().and_then(|it| it.conditions.clone());
@@ -103,45 +109,25 @@ fn create_pods<T: Replicated>(
     plan.create_copies_for_owner(&pod, report, count);
 }
 
-/// Deletes the lowest-ranked pods. Returns the remaining ones, so that the status does not count
-/// deleted pods.
-fn delete_pods<T: Replicated>(
+/// The `count` lowest-ranked pods, in the order in which they are deleted.
+fn doomed<'a, T: Replicated>(
     view: &View<'_>,
     set: &Stored<T>,
-    active: &[Arc<Object>],
+    pods: &'a Replicas,
     count: usize,
-    plan: &mut Plan,
-) -> Result<Vec<Arc<Object>>, Error> {
-    let mut doomed =
-        if count < active.len() { ranked(view, set, active)? } else { active.to_vec() };
-    let remaining = doomed.split_off(count);
-    for pod in doomed {
-        plan.delete(&pod);
-        plan.event(set, "SuccessfulDelete", format!("Deleted pod: {}", pod.key.name));
+) -> Result<Vec<&'a Replica>, Error> {
+    if count == pods.active.len() {
+        return Ok(pods.active.values().collect());
     }
-    Ok(remaining)
-}
-
-/// The pods in the order in which they are deleted.
-fn ranked<T: Replicated>(
-    view: &View<'_>,
-    set: &Stored<T>,
-    active: &[Arc<Object>],
-) -> Result<Vec<Arc<Object>>, Error> {
-    let related = related_per_node(view, set, active)?;
-    let decoded = active.iter().cloned().map(typed::<PartialPod>);
-    let mut ranked = decoded.collect::<Result<Vec<_>, _>>()?;
-    ranked.sort_by_cached_key(|pod| {
-        let rank =
-            header_node_name(&pod.object).and_then(|node| related.get(node)).copied().unwrap_or(0);
-        deletion_rank(pod, rank, view.now_ms)
-    });
-    Ok(ranked.into_iter().map(|pod| pod.object).collect())
-}
-
-/// Whether a pod is neither finished nor being deleted.
-fn is_active(pod: &Object) -> bool {
-    !pod.header.deleting && !header_phase(pod).is_terminal()
+    let related = related_per_node(view, set, pods)?;
+    let mut ranked = Vec::with_capacity(pods.active.len());
+    for pod in pods.active.values() {
+        let n_related = header_node_name(&pod.object).and_then(|node| related.get(node));
+        let rank = pod.deletion_order()?.rank(n_related.copied().unwrap_or(0), view.now_ms);
+        ranked.push((rank, pod));
+    }
+    ranked.sort_by(|(a, _), (b, _)| a.cmp(b));
+    Ok(ranked.into_iter().take(count).map(|(_, pod)| pod).collect())
 }
 
 /// Counts the active pods of this set and its siblings by node. Pods on fuller nodes are deleted
@@ -149,7 +135,7 @@ fn is_active(pod: &Object) -> bool {
 fn related_per_node<T: Replicated>(
     view: &View<'_>,
     set: &Stored<T>,
-    active: &[Arc<Object>],
+    pods: &Replicas,
 ) -> Result<BTreeMap<String, usize>, Error> {
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     let mut count = |pods: &[Arc<Object>]| {
@@ -158,7 +144,7 @@ fn related_per_node<T: Replicated>(
             *counts.entry(node.to_owned()).or_default() += 1;
         }
     };
-    count(active);
+    count(&Vec::from_iter(pods.active.values().map(|pod| Arc::clone(&pod.object))));
     if let Some(owner) = controller_of(set.metadata()) {
         let owner = OwnerId {
             namespace: set.namespace(),
@@ -177,36 +163,20 @@ fn related_per_node<T: Replicated>(
 
 /// The new status, which has the same fields for both kinds, without its conditions.
 fn status<T: Replicated>(
-    view: &View<'_>,
     set: &Stored<T>,
     desired: &ReplicaSpec<'_>,
-    active: &[Arc<Object>],
-    terminating: usize,
-    plan: &mut Plan,
-) -> Result<ReplicaSetStatus, Error> {
-    let template = LabelSelector {
-        match_labels: desired
-            .template
-            .and_then(|template| template.metadata.as_ref())
-            .and_then(|metadata| metadata.labels.clone()),
-        match_expressions: None,
-    };
-    let readiness =
-        active.iter().map(|pod| Readiness::of_stored(pod)).collect::<Result<Vec<_>, _>>()?;
-    let available = readiness
-        .iter()
-        .filter(|it| it.is_available(desired.min_ready_seconds, view.now_ms, plan))
-        .count();
-    let some = |count: usize| (count > 0).then_some(count as i32);
-    let labeled = active.iter().filter(|pod| selects(&template, &pod.header.labels));
-    Ok(ReplicaSetStatus {
-        replicas: active.len() as i32,
-        fully_labeled_replicas: some(labeled.count()),
-        ready_replicas: some(readiness.iter().filter(|it| it.since_ms.is_some()).count()),
-        available_replicas: some(available),
+    counts: Counts,
+    n_terminating: usize,
+) -> ReplicaSetStatus {
+    let some = |count: i32| (count > 0).then_some(count);
+    ReplicaSetStatus {
+        replicas: counts.active,
+        fully_labeled_replicas: some(counts.fully_labeled),
+        ready_replicas: some(counts.ready),
+        available_replicas: some(counts.available),
         // Zero is reported too, because an absent field means unknown.
-        terminating_replicas: desired.reports_terminating.then_some(terminating as i32),
+        terminating_replicas: desired.reports_terminating.then_some(n_terminating as i32),
         observed_generation: set.metadata().generation,
         conditions: None,
-    })
+    }
 }

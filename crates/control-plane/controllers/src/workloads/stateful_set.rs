@@ -2,25 +2,28 @@
 //! deleted in order (upstream's `statefulset` controller).
 //!
 //! `identity` maps pods to ordinals, `revisions` selects the template of each, `claims` manages
-//! their storage, `steps` decides what is done next, and `status` counts. The name of a pod is its
-//! identity: a replacement is only created after the old pod is completely gone, so there is at
-//! most one pod for each identity.
+//! their storage, `summary` sorts and counts the pods, `steps` decides what is done next, and
+//! `status` reports. The name of a pod is its identity: a replacement is only created after the old
+//! pod is completely gone, so there is at most one pod for each identity.
 
 mod claims;
 mod identity;
 mod revisions;
 mod status;
 mod steps;
+mod summary;
 
+use claims::ClaimRules;
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetSpec};
-use k8s_openapi::api::core::v1::Pod;
 use kontiki_apimachinery::label_selector;
 use kontiki_base::resources::{
     CONTROLLER_REVISIONS, PERSISTENT_VOLUME_CLAIMS, PODS, STATEFUL_SETS,
 };
 use revisions::Revision;
+use summary::{Members, Rules};
 
-use crate::framework::ownership::{claim_named, owner_keys};
+use crate::framework::claimed_pods::claim_pods;
+use crate::framework::ownership::owner_keys;
 use crate::framework::pods::burst;
 use crate::framework::prelude::*;
 use crate::workloads::history;
@@ -40,6 +43,7 @@ struct Reconciler<'a> {
     /// The revision of the current template.
     update: Revision,
     collisions: i32,
+    pods: &'a Members,
     plan: Plan,
     /// How many more pods this reconcile may create or delete.
     burst_left: usize,
@@ -89,11 +93,14 @@ impl Controller for StatefulSetController {
             return Ok(Plan::default());
         }
         let mut plan = Plan::default();
-        let member = |name: &str| identity::parse(name).is_some_and(|it| it.0 == set.name());
-        let pods: Vec<Stored<Pod>> =
-            claim_named::<_, Pod>(view, &set, &spec.selector, &member, &mut plan)?;
         let revisions = history::revisions(view, &set, &spec.selector, &mut plan)?;
         let selected = revisions::choose(view, &set, &revisions, &mut plan)?;
+        let rules = Rules {
+            claims: ClaimRules::of(&set),
+            update_revision: selected.update.name.clone(),
+            min_ready_seconds: spec.min_ready_seconds.unwrap_or(0),
+        };
+        let pods = claim_pods::<_, Members>(view, &set, &spec.selector, rules, &mut plan)?;
         let burst_left = burst(&set.object, BURST);
         let mut work = Reconciler {
             view,
@@ -103,15 +110,16 @@ impl Controller for StatefulSetController {
             current: selected.current,
             update: selected.update,
             collisions: selected.collisions,
+            pods: &pods,
             plan,
             burst_left,
         };
-        let mut status = work.count(&pods);
+        let mut status = work.count();
         if work.set.metadata.deletion_timestamp.is_none() {
-            work.step(&pods, &mut status)?;
+            work.step(&mut status)?;
         }
         work.complete_update(&mut status);
-        work.truncate_history(&pods);
+        work.truncate_history();
         let object = work.set.object.clone();
         work.plan.set_status(&object, &status);
         Ok(work.plan)

@@ -14,6 +14,7 @@ mod fault_scenarios;
 mod faults;
 mod ingress;
 mod jobs;
+mod large_groups;
 mod local_volumes;
 mod lost_nodes;
 mod managed_fields;

@@ -67,6 +67,8 @@ pub struct World {
     pub event_reasons: Vec<String>,
     /// The messages of the warning events that the controllers have asked for.
     pub warnings: BTreeSet<String>,
+    /// Whether each plan is compared with that of a controller that has kept no summaries.
+    pub checks_summaries: bool,
     responses: ApiResponses,
     indexes: Indexes,
     queue: WorkQueue,
@@ -157,6 +159,7 @@ impl World {
             api: None,
             event_reasons: Vec::new(),
             warnings: BTreeSet::new(),
+            checks_summaries: false,
             responses: ApiResponses::new(),
             indexes: Indexes::default(),
             queue: WorkQueue::default(),
@@ -376,6 +379,12 @@ impl World {
             plan => (plan.unwrap(), item),
         };
         let plans: Vec<(Plan, WorkItem)> = items.into_iter().map(reconcile).collect();
+        if self.checks_summaries {
+            for (plan, (idx, key)) in &plans {
+                let fresh = View { indexes: &Indexes::default(), ..view };
+                assert_eq!(Ok(plan), CONTROLLERS[*idx].reconcile(&fresh, key).as_ref(), "{key:?}");
+            }
+        }
         let mut sent_requests = false;
         for (plan, item) in plans {
             self.event_reasons.extend(plan.events.iter().map(|event| event.reason.clone()));

@@ -15,8 +15,7 @@ use parking_lot::{Mutex, RwLock};
 /// The maximum number of namespaced objects with cached values. The oldest values are dropped
 /// first, and decoded again if needed.
 const MAX_CACHED: usize = 1 << 14;
-/// The limit of `DecodedCache::Large`. A decoded pod takes 13 KB or more. This leaves room for a
-/// DaemonSet on 5,000 nodes, whose pods are all read in each reconcile.
+/// The limit of `DecodedCache::Large`. A decoded pod takes 13 KB or more.
 const MAX_LARGE: usize = 6 << 10;
 /// The limit of `DecodedCache::ShortLived`.
 const MAX_SHORT_LIVED: usize = 2 << 10;

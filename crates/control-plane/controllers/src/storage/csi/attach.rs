@@ -6,7 +6,9 @@
 //! force-deleted. So a volume also stays attached while it is listed in the `volumesInUse` of a
 //! live node.
 
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::{
     CSIDriver, VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec,
 };
@@ -23,6 +25,7 @@ use super::{attachments_of, driver_of, volume_of_attachment, volumes_of_driver};
 use crate::framework::nodes::is_out_of_service;
 use crate::framework::pods::{is_finished, may_have_claims};
 use crate::framework::prelude::*;
+use crate::storage::claim_users::claim_users;
 
 /// After a node has been unreachable for this long, its volumes are considered unused (upstream's
 /// `maxWaitForUnmountDuration`).
@@ -82,7 +85,7 @@ impl Controller for AttachDetach {
 fn attach(
     volume: &Stored<PersistentVolume>,
     attached: &[Stored<VolumeAttachment>],
-    users: &[(String, Stored<Pod>)],
+    users: &[(String, Stored<PartialPod>)],
     plan: &mut Plan,
 ) {
     let Some((driver, handle)) = driver_of(volume) else {
@@ -147,7 +150,7 @@ fn needs_attaching(view: &View<'_>, volume: &PersistentVolume) -> Result<bool, E
 fn users(
     view: &View<'_>,
     volume: &Stored<PersistentVolume>,
-) -> Result<Vec<(String, Stored<Pod>)>, Error> {
+) -> Result<Vec<(String, Stored<PartialPod>)>, Error> {
     let spec = volume.spec.as_ref();
     let Some(claim) = spec.and_then(|spec| spec.claim_ref.as_ref()) else {
         return Ok(Vec::new());
@@ -159,13 +162,13 @@ fn users(
     }) {
         return Ok(Vec::new());
     }
-    let mut users: Vec<(String, Stored<Pod>)> = Vec::new();
+    let mut users: Vec<(String, Stored<PartialPod>)> = Vec::new();
+    let mut nodes = BTreeSet::new();
     // The volumes of an undecodable pod are still protected by its node's `volumesInUse`.
-    for pod in view.list_decodable::<Pod>(Some(namespace)) {
+    for pod in claim_users(view, namespace).of(view, namespace, name) {
         if let Some(node) = node_name(&pod)
             && !is_finished(&pod)
-            && pod_claim_names(&pod).iter().any(|used| used == name)
-            && users.iter().all(|(existing, _)| existing != node)
+            && nodes.insert(node.to_owned())
         {
             users.push((node.to_owned(), pod));
         }

@@ -8,6 +8,7 @@ use kontiki_base::resources::{PERSISTENT_VOLUME_CLAIMS, PODS};
 use super::protect;
 use crate::framework::pods::may_have_claims;
 use crate::framework::prelude::*;
+use crate::storage::claim_users::claim_users;
 
 pub struct ClaimProtection;
 
@@ -25,8 +26,9 @@ impl Controller for ClaimProtection {
         if let Some(claim) = view.snapshot.find(PERSISTENT_VOLUME_CLAIMS, &key.namespace, &key.name)
         {
             protect(&mut plan, &claim, PVC_PROTECTION_FINALIZER, || {
-                let pods = view.list::<Pod>(Some(&key.namespace))?;
-                Ok(pods.iter().any(|pod| uses(pod, &key.name)))
+                let pods = claim_users(view, &key.namespace);
+                pods.check()?;
+                Ok(pods.of(view, &key.namespace, &key.name).any(|pod| uses(&pod, &key.name)))
             })?;
         }
         Ok(plan)

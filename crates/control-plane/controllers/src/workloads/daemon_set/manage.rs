@@ -1,11 +1,9 @@
 //! Creates pods on nodes that lack one, and deletes pods from nodes that should not have one.
 
-use k8s_openapi::api::core::v1::Pod;
-use kontiki_apimachinery::pod::{HasPhase, PodPhase};
+use kontiki_apimachinery::pod::PodPhase;
 
 use super::Reconciler;
-use super::template::failures_before;
-use crate::framework::pods::{is_available, is_bound, is_deleting, is_ready};
+use super::summary::{DaemonNode, DaemonPod, Eligibility};
 use crate::framework::prelude::*;
 
 /// The minimum age at which the replacement of a failed pod is replaced when it fails too. The
@@ -17,12 +15,6 @@ const MAX_BACKOFF_MS: u64 = 900_000;
 const BACKOFF_RESET_MS: u64 = 2 * MAX_BACKOFF_MS;
 
 impl Reconciler<'_> {
-    /// Whether a pod has been ready for `minReadySeconds`. Requeues the DaemonSet if it will be.
-    pub fn is_available(&mut self, pod: &Pod) -> bool {
-        let min_ready_seconds = self.spec.min_ready_seconds.unwrap_or(0);
-        is_available(pod, min_ready_seconds, self.view.now_ms, &mut self.plan)
-    }
-
     /// Whether the update strategy is `RollingUpdate`.
     pub fn is_rolling_update(&self) -> bool {
         let strategy = self.spec.update_strategy.as_ref();
@@ -40,11 +32,6 @@ impl Reconciler<'_> {
         if limit == 0 && self.max_surge(desired) == 0 { 1 } else { limit }
     }
 
-    fn surges(&self) -> bool {
-        // Percentages are rounded up, so any positive one is at least one pod.
-        self.max_surge(100) > 0
-    }
-
     pub fn create(&mut self, node: &str) {
         self.create_after(node, 0);
     }
@@ -54,15 +41,15 @@ impl Reconciler<'_> {
         if self.burst_left > 0 {
             self.burst_left -= 1;
             let pod = self.new_pod(node, num_failures);
-            self.plan.create_for_owner(&pod, CreateReport::pod(&self.set));
+            self.plan.create_for_owner(&pod, CreateReport::pod(self.set));
         }
     }
 
-    pub fn delete(&mut self, pod: &Stored<Pod>) {
+    pub fn delete(&mut self, pod: &DaemonPod) {
         if self.burst_left > 0 {
             self.burst_left -= 1;
             self.plan.delete(&pod.object);
-            self.plan.event(&self.set, "SuccessfulDelete", format!("Deleted pod: {}", pod.name()));
+            self.plan.event(self.set, "SuccessfulDelete", format!("Deleted pod: {}", pod.name()));
         }
     }
 
@@ -70,50 +57,36 @@ impl Reconciler<'_> {
     /// planned.
     pub fn manage(&mut self) -> bool {
         let before = self.burst_left;
-        let nodes: Vec<_> = self.nodes.clone();
-        for (node, fit) in &nodes {
-            let pods = self.pods.on_node(node.name()).to_vec();
-            // With surge, the replacement does not wait for the old pod to terminate.
-            let is_free =
-                pods.is_empty() || self.surges() && pods.iter().all(|pod| is_deleting(pod));
-            if fit.run && is_free {
-                self.create(node.name());
-            } else if fit.stay {
-                self.prune(node.name(), &pods, fit.run);
-            } else {
-                for pod in pods.iter().filter(|pod| !is_deleting(pod)) {
-                    self.delete(pod);
-                }
+        for (name, node) in self.pods.to_manage() {
+            if self.burst_left == 0 {
+                break;
             }
-        }
-        // No other controller deletes unscheduled pods for nodes that do not exist.
-        let known = |name: &str| self.fit_of(name).is_some();
-        let orphans: Vec<_> = self
-            .pods
-            .0
-            .iter()
-            .filter(|(node, _)| !known(node))
-            .flat_map(|(_, pods)| pods.clone())
-            .collect();
-        for pod in orphans.iter().filter(|pod| !is_bound(pod) && !is_deleting(pod)) {
-            self.delete(pod);
+            match node.eligibility {
+                _ if node.lacks_pod(self.pods.rules.surges) => self.create(name),
+                Eligibility::Known(fit) if fit.stay => self.prune(name, node),
+                Eligibility::Known(_) => node.live_pods().for_each(|pod| self.delete(pod)),
+                // No other controller deletes unscheduled pods for nodes that do not exist.
+                Eligibility::Missing => {
+                    node.live_pods().filter(|pod| !pod.is_bound).for_each(|pod| self.delete(pod));
+                }
+                Eligibility::Undecodable => {}
+            }
         }
         self.burst_left != before
     }
 
     /// Replaces finished pods, and deletes all but one pod on the node. Two may remain during a
     /// surge.
-    fn prune(&mut self, node: &str, pods: &[Stored<Pod>], should_run: bool) {
-        let mut running: Vec<&Stored<Pod>> = Vec::new();
+    fn prune(&mut self, name: &str, node: &DaemonNode) {
+        let mut running: Vec<&DaemonPod> = Vec::new();
         let mut ended = Vec::new();
         let mut num_failures = None;
-        for pod in pods.iter().filter(|pod| !is_deleting(pod)) {
-            let description = format!("{}/{} on node {node}", pod.namespace(), pod.name());
-            match pod.phase() {
+        for pod in node.live_pods() {
+            let description = format!("{}/{} on node {name}", self.set.namespace(), pod.name());
+            match pod.phase {
                 PodPhase::Failed => {
-                    let created = created_ms(&pod.metadata);
-                    let age = self.view.now_ms.saturating_sub(created);
-                    let before = failures_before(pod);
+                    let age = self.view.now_ms.saturating_sub(pod.created_ms);
+                    let before = pod.failures_before;
                     let wait = backoff_ms(before);
                     if age < wait {
                         self.plan.requeue_after_ms(wait - age);
@@ -123,13 +96,13 @@ impl Reconciler<'_> {
                     num_failures = num_failures.max(Some(before.saturating_add(1)));
                     let message =
                         format!("Found failed daemon pod {description}, will try to kill it");
-                    self.plan.warn(&self.set, "FailedDaemonPod", message);
+                    self.plan.warn(self.set, "FailedDaemonPod", message);
                     ended.push(pod);
                 }
                 PodPhase::Succeeded => {
                     let message =
                         format!("Found succeeded daemon pod {description}, will try to delete it");
-                    self.plan.event(&self.set, "SucceededDaemonPod", message);
+                    self.plan.event(self.set, "SucceededDaemonPod", message);
                     ended.push(pod);
                 }
                 _ => running.push(pod),
@@ -137,31 +110,31 @@ impl Reconciler<'_> {
         }
         // Create the replacement before deleting the failed pod, because it carries the failure
         // count on.
-        if should_run
-            && ended.len() == pods.len()
+        if node.should_run()
+            && ended.len() == node.pods.len()
             && let Some(num_failures) = num_failures
         {
-            self.create_after(node, num_failures);
+            self.create_after(name, num_failures);
         }
         ended.iter().for_each(|pod| self.delete(pod));
         if running.len() <= 1 {
             return;
         }
-        if !self.surges() {
+        if !self.pods.rules.surges {
             running[1..].iter().for_each(|pod| self.delete(pod));
             return;
         }
         let mut new = None;
         let mut old = None;
         for pod in running {
-            let slot = if self.is_updated(pod) { &mut new } else { &mut old };
+            let slot = if pod.is_updated { &mut new } else { &mut old };
             match slot {
                 Some(_) => self.delete(pod),
                 None => *slot = Some(pod),
             }
         }
         if let (Some(new), Some(old)) = (new, old)
-            && (!is_ready(old) || self.is_available(new))
+            && (!old.is_ready || new.is_available)
         {
             self.delete(old);
         }

@@ -1,5 +1,4 @@
-//! Decides which nodes should run a pod of a DaemonSet, and assigns the existing pods to their
-//! nodes.
+//! Decides which nodes should run a pod of a DaemonSet, and which node a pod is meant for.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +7,6 @@ use kontiki_apimachinery::scheduling::{any_tolerates, matches_node_affinity};
 
 use super::template::NODE_FIELD;
 use crate::framework::nodes::taints_of;
-use crate::framework::pods::{is_bound, is_finished};
-use crate::framework::view::{Stored, created_ms};
 
 /// A node's eligibility for a DaemonSet's pod.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -53,37 +50,6 @@ pub fn target(pod: &Pod) -> Option<&str> {
     let named = fields.find(|field| field.key == NODE_FIELD && field.operator == "In")?;
     let values = named.values.as_deref().unwrap_or_default();
     if let [node] = values { Some(node) } else { None }
-}
-
-/// The pods of a DaemonSet by node. On each node, bound pods come first, then older ones.
-#[derive(Debug, Default)]
-pub struct NodePods(pub BTreeMap<String, Vec<Stored<Pod>>>);
-
-impl NodePods {
-    /// Groups pods by node, skipping finished pods that are being deleted.
-    pub fn new(pods: &[Stored<Pod>]) -> Self {
-        let mut by_node: BTreeMap<String, Vec<Stored<Pod>>> = BTreeMap::new();
-        for pod in pods {
-            let going = pod.metadata.deletion_timestamp.is_some();
-            if going && is_finished(pod) {
-                continue;
-            }
-            if let Some(node) = target(pod) {
-                by_node.entry(node.to_owned()).or_default().push(pod.clone());
-            }
-        }
-        for pods in by_node.values_mut() {
-            pods.sort_by_cached_key(|pod| {
-                let created = created_ms(&pod.metadata);
-                (!is_bound(pod), created, pod.name().to_owned())
-            });
-        }
-        Self(by_node)
-    }
-
-    pub fn on_node(&self, node: &str) -> &[Stored<Pod>] {
-        self.0.get(node).map_or(&[], Vec::as_slice)
-    }
 }
 
 #[cfg(test)]

@@ -1,15 +1,13 @@
 //! The history of a DaemonSet's template. A ControllerRevision and its pods are labelled with the
 //! same hash.
 
-use std::collections::BTreeSet;
-
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
-use k8s_openapi::api::core::v1::Pod;
 use kontiki_base::resources::DAEMON_SETS;
 use serde_json::json;
 
-use super::Reconciler;
+use super::summary::DaemonPods;
 use super::template::HASH_LABEL;
+use super::{BURST, Reconciler};
 use crate::framework::prelude::*;
 use crate::workloads::history;
 use crate::workloads::history::RevisionName;
@@ -84,19 +82,17 @@ impl Revisions {
     /// Deletes duplicate revisions after a delay. Their pods are first relabeled with the current
     /// hash, or they would look outdated and be replaced needlessly. Returns whether any pod was
     /// relabeled.
-    pub fn merge_duplicates(&self, pods: &[Stored<Pod>], now_ms: u64, plan: &mut Plan) -> bool {
+    pub fn merge_duplicates(&self, pods: &DaemonPods, now_ms: u64, plan: &mut Plan) -> bool {
         let before = plan.writes.len();
         let mut unused_duplicates = Vec::new();
         for duplicate in &self.duplicates {
             let hash = hash_of(duplicate);
-            let uses_duplicate =
-                |pod: &&Stored<Pod>| pod_hash(pod) == Some(&hash) && hash != self.hash;
-            let own: Vec<&Stored<Pod>> = pods.iter().filter(uses_duplicate).collect();
-            if own.is_empty() {
+            if hash == self.hash || pods.hashes.count(&hash) == 0 {
                 unused_duplicates.push(duplicate);
+                continue;
             }
-            for pod in own {
-                plan.edit(&pod.object, |value| {
+            for pod in pods.with_hash(&hash).take(BURST) {
+                plan.edit(pod, |value| {
                     value["metadata"]["labels"][HASH_LABEL] = json!(self.hash);
                 });
             }
@@ -111,17 +107,12 @@ impl Revisions {
     }
 }
 
-fn pod_hash(pod: &Pod) -> Option<&String> {
-    pod.metadata.labels.as_ref()?.get(HASH_LABEL)
-}
-
 impl Reconciler<'_> {
     /// Deletes the oldest unused revisions beyond `revisionHistoryLimit`.
-    pub fn truncate_history(&mut self, old: &[Stored<ControllerRevision>], pods: &[Stored<Pod>]) {
+    pub fn truncate_history(&mut self, old: &[Stored<ControllerRevision>]) {
         let limit = usize::try_from(self.spec.revision_history_limit.unwrap_or(10)).unwrap_or(0);
         let excess = old.len().saturating_sub(limit);
-        let live: BTreeSet<&String> = pods.iter().filter_map(|pod| pod_hash(pod)).collect();
-        let unused = old.iter().filter(|it| !live.contains(&hash_of(it)));
+        let unused = old.iter().filter(|it| self.pods.hashes.count(&hash_of(it)) == 0);
         for revision in unused.take(excess) {
             self.plan.delete(&revision.object);
         }

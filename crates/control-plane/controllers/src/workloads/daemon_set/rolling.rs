@@ -1,127 +1,77 @@
 //! The rolling update of a DaemonSet: within `maxUnavailable`, old pods are deleted and `manage`
 //! replaces them; within `maxSurge`, new pods are created before the old ones are deleted.
 
-use std::collections::BTreeMap;
-
-use k8s_openapi::api::core::v1::Pod;
-
 use super::Reconciler;
-use crate::framework::pods::is_deleting;
-use crate::framework::view::Stored;
-
-/// The updated and the outdated pod of one node.
-#[derive(Debug, Default, Clone)]
-struct PodPair {
-    new: Option<Stored<Pod>>,
-    old: Option<Stored<Pod>>,
-    /// Whether the node has several updated or several outdated pods, which `manage` must resolve
-    /// first.
-    has_duplicates: bool,
-}
+use super::summary::{DaemonNode, Progress};
 
 impl Reconciler<'_> {
-    fn pair(&self, pods: &[Stored<Pod>]) -> PodPair {
-        let mut pair = PodPair::default();
-        for pod in pods.iter().filter(|pod| !is_deleting(pod)) {
-            let slot = if self.is_updated(pod) { &mut pair.new } else { &mut pair.old };
-            pair.has_duplicates |= slot.replace(pod.clone()).is_some();
-        }
-        pair
-    }
-
-    /// The pods of each node that has or should have one, and the number of nodes that should.
-    fn pairs(&self) -> (BTreeMap<String, PodPair>, i32) {
-        let by_node = self.pods.0.iter();
-        let mut pairs: BTreeMap<String, PodPair> =
-            by_node.map(|(node, pods)| (node.clone(), self.pair(pods))).collect();
-        let eligible = self.nodes.iter().filter(|(_, fit)| fit.run);
-        let mut desired = 0;
-        for (node, _) in eligible {
-            pairs.entry(node.name().to_owned()).or_default();
-            desired += 1;
-        }
-        (pairs, desired)
-    }
-
     /// Plans one step of the rolling update.
     pub fn rolling_update_step(&mut self) {
-        let (pairs, desired) = self.pairs();
+        let desired = self.pods.counts.desired;
         let surge = self.max_surge(desired);
         let unavailable = self.max_unavailable(desired);
         if surge == 0 {
-            self.delete_old_pods(pairs, unavailable);
+            self.delete_old_pods(unavailable);
         } else {
-            self.surge(pairs, surge, desired - unavailable);
+            self.surge(surge, desired - unavailable);
         }
     }
 
-    fn delete_old_pods(&mut self, pairs: BTreeMap<String, PodPair>, limit: i32) {
-        let mut unavailable = 0;
-        let mut broken = Vec::new();
-        let mut candidates = Vec::new();
-        for pair in pairs.into_values() {
-            match (pair.new, pair.old, pair.has_duplicates) {
-                (Some(new), None, false) => unavailable += i32::from(!self.is_available(&new)),
-                (None, Some(old), false) if self.is_available(&old) => candidates.push(old),
-                (None, Some(old), false) => {
-                    // The pod is already unavailable, so replacing it does not reduce availability.
-                    broken.push(old);
-                    unavailable += 1;
-                }
-                _ => unavailable += 1,
-            }
-        }
-        let budget = usize::try_from(limit - unavailable).unwrap_or(0);
-        for pod in broken.iter().chain(candidates.iter().take(budget)) {
-            self.delete(pod);
+    fn delete_old_pods(&mut self, limit: i32) {
+        let pods = self.pods;
+        let n_unavailable = pods.n_nodes_at(|it| {
+            !matches!(
+                it,
+                Progress::Outdated { is_available: true, .. }
+                    | Progress::Updated { is_available: true }
+            )
+        });
+        let budget = usize::try_from(limit - n_unavailable).unwrap_or(0);
+        // Replacing a pod that is already unavailable does not reduce availability.
+        let broken =
+            pods.nodes_at(|it| matches!(it, Progress::Outdated { is_available: false, .. }));
+        let serving =
+            pods.nodes_at(|it| matches!(it, Progress::Outdated { is_available: true, .. }));
+        for (_, node) in broken.chain(serving.take(budget)).take(self.burst_left) {
+            self.delete_old_pod(node);
         }
     }
 
-    fn surge(&mut self, pairs: BTreeMap<String, PodPair>, limit: i32, min_available: i32) {
-        let mut surging = 0;
-        let mut available = 0;
-        let mut replaced = Vec::new();
-        let mut unwanted = Vec::new();
-        let mut urgent = Vec::new();
-        let mut candidates = Vec::new();
-        for (node, pair) in pairs {
-            if pair.has_duplicates {
-                surging += 1;
-                continue;
-            }
-            let new_available = pair.new.as_ref().is_some_and(|pod| self.is_available(pod));
-            let old_available = pair.old.as_ref().is_some_and(|pod| self.is_available(pod));
-            let is_available = match pair.old {
-                Some(_) => old_available,
-                None => new_available,
-            };
-            available += i32::from(is_available);
-            match (pair.new, pair.old) {
-                (_, None) => {}
-                (None, Some(old)) if !self.should_run(&node) => unwanted.push((old, old_available)),
-                (None, Some(_)) if old_available => candidates.push(node),
-                (None, Some(_)) => urgent.push(node),
-                (Some(_), Some(old)) if !old_available || new_available => replaced.push(old),
-                (Some(_), Some(_)) => surging += 1,
-            }
-        }
+    fn surge(&mut self, limit: i32, min_available: i32) {
+        const WAITING: Progress =
+            Progress::Both { is_old_available: true, is_new_available: false };
+        let pods = self.pods;
+        let outdated = |is_available: bool, should_run: bool| {
+            pods.nodes_at(move |it| it == Progress::Outdated { is_available, should_run })
+        };
+        let n_available = pods.n_nodes_at(|it| {
+            matches!(
+                it,
+                Progress::Outdated { is_available: true, .. }
+                    | Progress::Both { is_old_available: true, .. }
+                    | Progress::Updated { is_available: true }
+            )
+        });
+        let replaced = pods.nodes_at(|it| matches!(it, Progress::Both { .. }) && it != WAITING);
         // On nodes that cannot get a new pod, the old one is deleted as long as enough others stay
         // available.
-        for (old, is_available) in unwanted {
-            if is_available && available <= min_available {
-                continue;
-            }
-            available -= i32::from(is_available);
-            replaced.push(old);
+        let n_spare = usize::try_from(n_available - min_available).unwrap_or(0);
+        let unwanted = outdated(false, false).chain(outdated(true, false).take(n_spare));
+        for (_, node) in replaced.chain(unwanted).take(self.burst_left) {
+            self.delete_old_pod(node);
         }
-        let budget = usize::try_from(limit - surging).unwrap_or(0);
-        replaced.iter().for_each(|pod| self.delete(pod));
-        for node in urgent.iter().chain(candidates.iter().take(budget)) {
-            self.create(node);
+
+        let n_surging = pods.n_nodes_at(|it| it == WAITING || it == Progress::Duplicates);
+        let budget = usize::try_from(limit - n_surging).unwrap_or(0);
+        let due = outdated(false, true).chain(outdated(true, true).take(budget));
+        for (name, _) in due.take(self.burst_left) {
+            self.create(name);
         }
     }
 
-    fn should_run(&self, name: &str) -> bool {
-        self.fit_of(name).is_some_and(|fit| fit.run)
+    fn delete_old_pod(&mut self, node: &DaemonNode) {
+        if let Some(pod) = node.live_pods().find(|pod| !pod.is_updated) {
+            self.delete(pod);
+        }
     }
 }

@@ -61,15 +61,15 @@ fn pin(spec: &mut PodSpec, node: &str) {
 impl Reconciler<'_> {
     /// The pod for a node, after `num_failures` consecutive failures.
     pub fn new_pod(&self, node: &str, num_failures: u32) -> Pod {
-        let set = &self.set;
+        let set = self.set;
         let prefix = name_prefix(self.set.name());
         let owner = controller_ref(set);
         let mut pod = from_template(&self.spec.template, set.namespace(), &prefix, owner);
         let labels: &mut BTreeMap<_, _> = pod.metadata.labels.get_or_insert_default();
-        if let Some(generation) = &self.generation {
+        if let Some(generation) = &self.pods.rules.generation {
             labels.insert(GENERATION_LABEL.into(), generation.clone());
         }
-        labels.insert(HASH_LABEL.into(), self.hash.clone());
+        labels.insert(HASH_LABEL.into(), self.pods.rules.hash.clone());
         if num_failures > 0 {
             let annotations = pod.metadata.annotations.get_or_insert_default();
             annotations.insert(FAILURES.into(), num_failures.to_string());
@@ -79,14 +79,6 @@ impl Reconciler<'_> {
             pin(spec, node);
         }
         pod
-    }
-
-    /// Whether a pod was created from the current template.
-    pub fn is_updated(&self, pod: &Pod) -> bool {
-        let label = |key: &str| pod.metadata.labels.as_ref().and_then(|it| it.get(key));
-        let by_hash = label(HASH_LABEL).is_some_and(|it| *it == self.hash);
-        let by_number = label(GENERATION_LABEL);
-        by_hash || by_number.is_some_and(|it| Some(it) == self.generation.as_ref())
     }
 }
 

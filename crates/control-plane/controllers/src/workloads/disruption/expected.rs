@@ -4,13 +4,12 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::apps::v1::ReplicaSet;
-use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudgetSpec;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_scheme::kind::Subresource;
 
 use super::Budget;
+use super::summary::{BudgetPods, Workload};
 use crate::framework::prelude::*;
 
 /// The expected and the required number of pods of a budget.
@@ -18,16 +17,15 @@ use crate::framework::prelude::*;
 pub(super) struct Expected {
     pub(super) pods: i32,
     pub(super) desired_healthy: i32,
-    /// The names of pods without a controller. Only collected if the budget depends on the
-    /// controllers' scale.
-    pub(super) unmanaged: Vec<String>,
+    /// Whether the budget depends on the controllers' scale, and a pod has no controller.
+    pub(super) has_unmanaged: bool,
 }
 
 /// Computes the expected pods. The inner error is the message for the `SyncFailed` condition.
 pub(super) fn count(
     view: &View<'_>,
     budget: &Budget,
-    pods: &[Stored<Pod>],
+    pods: &BudgetPods,
 ) -> Result<Result<Expected, String>, Error> {
     let none = PodDisruptionBudgetSpec::default();
     let spec = budget.spec.as_ref().unwrap_or(&none);
@@ -35,15 +33,15 @@ pub(super) fn count(
         (Some(amount), _) => (amount, true),
         (None, Some(IntOrString::Int(number))) => {
             return Ok(Ok(Expected {
-                pods: i32::try_from(pods.len()).unwrap_or(i32::MAX),
+                pods: i32::try_from(pods.by_name.len()).unwrap_or(i32::MAX),
                 desired_healthy: *number,
-                unmanaged: Vec::new(),
+                has_unmanaged: false,
             }));
         }
         (None, Some(amount)) => (amount, false),
         (None, None) => return Ok(Ok(Expected::default())),
     };
-    let mut expected = match scale(view, pods)? {
+    let mut expected = match scale(view, budget.namespace(), pods)? {
         Ok(expected) => expected,
         Err(message) => return Ok(Err(message)),
     };
@@ -66,24 +64,26 @@ fn rounded_up(amount: &IntOrString, total: i32) -> Option<i32> {
 }
 
 /// Sums the scales of the pods' controllers.
-fn scale(view: &View<'_>, pods: &[Stored<Pod>]) -> Result<Result<Expected, String>, Error> {
-    let mut expected = Expected::default();
+fn scale(
+    view: &View<'_>,
+    namespace: &str,
+    pods: &BudgetPods,
+) -> Result<Result<Expected, String>, Error> {
+    let mut expected = Expected { has_unmanaged: pods.n_unmanaged > 0, ..Expected::default() };
     let mut scales: BTreeMap<String, i32> = BTreeMap::new();
-    for pod in pods {
-        let Some(owner) = controller_of(&pod.metadata) else {
-            expected.unmanaged.push(pod.name().to_owned());
-            continue;
-        };
+    for (owner, names) in &pods.by_workload {
         // The scales of a Deployment's ReplicaSets change during a rollout, so the Deployment's own
         // one counts.
-        let owner = &deployment_of(view, pod.namespace(), owner)?.unwrap_or_else(|| owner.clone());
+        let deployment = deployment_of(view, namespace, owner)?;
+        let owner = deployment.as_ref().unwrap_or(owner);
         if scales.contains_key(&owner.uid) {
             continue;
         }
-        match scale_of(view, pod.namespace(), owner) {
+        match scale_of(view, namespace, owner) {
             Ok(Some(scale)) => scales.insert(owner.uid.clone(), scale),
             Ok(None) => {
-                return Ok(Err(format!("found no controllers for pod {:?}", pod.name())));
+                let pod = names.first().cloned().unwrap_or_default();
+                return Ok(Err(format!("found no controllers for pod {pod:?}")));
             }
             Err(message) => return Ok(Err(message)),
         };
@@ -95,23 +95,19 @@ fn scale(view: &View<'_>, pods: &[Stored<Pod>]) -> Result<Result<Expected, Strin
 fn deployment_of(
     view: &View<'_>,
     namespace: &str,
-    owner: &OwnerReference,
-) -> Result<Option<OwnerReference>, Error> {
+    owner: &Workload,
+) -> Result<Option<Workload>, Error> {
     if owner.kind != "ReplicaSet" || !owner.api_version.starts_with("apps/") {
         return Ok(None);
     }
     let set = view.get::<ReplicaSet>(namespace, &owner.name)?.filter(|set| set.uid() == owner.uid);
-    let of_set = set.and_then(|set| controller_of(&set.metadata).cloned());
+    let of_set = set.and_then(|set| Workload::controlling(&set.metadata));
     Ok(of_set.filter(|owner| owner.kind == "Deployment"))
 }
 
 /// The `spec.replicas` of an owner's scale. `None` if the owner is gone, and an error if its kind
 /// has no scale subresource.
-fn scale_of(
-    view: &View<'_>,
-    namespace: &str,
-    owner: &OwnerReference,
-) -> Result<Option<i32>, String> {
+fn scale_of(view: &View<'_>, namespace: &str, owner: &Workload) -> Result<Option<i32>, String> {
     let Some(kind) = view.kinds.by_gvk(&owner.api_version, &owner.kind) else {
         return Ok(None);
     };

@@ -31,7 +31,7 @@ impl Controller for JobOrphans {
         if let Some(pod) = view.get::<Pod>(&key.namespace, &key.name)?
             && is_orphan(view, &pod.object, &pod)?
         {
-            release(&pod, &mut plan);
+            release(&pod.object, &mut plan);
         }
         Ok(plan)
     }
@@ -55,8 +55,11 @@ fn is_orphan(view: &View<'_>, object: &Object, pod: &Pod) -> Result<bool, Error>
 }
 
 fn if_orphan(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    let has_other_owner = sole_controller(&object.header).is_some_and(|it| it.kind != Job::KIND);
-    if has_other_owner || !mentions(object, FINALIZER) {
+    let has_owner = sole_controller(&object.header).is_some_and(|owner| {
+        let job = || view.snapshot.find(JOBS, &object.key.namespace, owner.name);
+        owner.kind != Job::KIND || job().is_some_and(|job| *job.header.uid == *owner.uid)
+    });
+    if has_owner || !mentions(object, FINALIZER) {
         return Vec::new();
     }
     let pod = object.typed::<PartialPod>();

@@ -8,9 +8,9 @@ use k8s_openapi::api::core::v1::Pod;
 use kontiki_apimachinery::meta::annotation;
 
 use super::Reconciler;
-use super::indexes::{Indexes, index_of, parse, render};
+use super::failure_policy::Action;
 use super::status::is_ending;
-use crate::framework::view::Stored;
+use super::summary::JobPod;
 
 /// Annotation with the failures of the index before this pod.
 const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
@@ -26,18 +26,22 @@ pub struct Failures {
 
 impl Failures {
     /// The failures before this pod, from its annotations.
-    fn before(pod: &Pod) -> Self {
+    pub fn before(pod: &Pod) -> Self {
         let number = |name: &str| {
             annotation(&pod.metadata, name).and_then(|text| text.parse().ok()).unwrap_or(0)
         };
         Self { counted: number(FAILURES), ignored: number(IGNORED) }
     }
 
-    /// Adds one failure.
-    fn plus_one(mut self, ignored: bool) -> Self {
-        let count = if ignored { &mut self.ignored } else { &mut self.counted };
+    /// The failures up to and including this pod.
+    fn after(pod: &JobPod) -> Self {
+        let mut failures = pod.failures_before;
+        let count = match pod.action {
+            Some(Action::Ignore) => &mut failures.ignored,
+            _ => &mut failures.counted,
+        };
         *count = count.saturating_add(1);
-        self
+        failures
     }
 
     /// Counted and ignored failures together, which determine the backoff.
@@ -65,45 +69,30 @@ impl Reconciler<'_> {
         Some(u32::try_from(limit).unwrap_or(0))
     }
 
-    /// The indexes that are no longer retried.
-    pub fn failed_indexes(&self) -> Indexes {
-        let mut failed = parse(self.status.failed_indexes.as_deref().unwrap_or_default());
-        failed.truncate(self.spec.completions.unwrap_or(0));
-        failed
-    }
-
     /// Whether a failed pod can be counted: either its index has finally failed (which is recorded
     /// here), or its replacement exists. If neither is true, the pod has to be kept.
-    pub fn is_settled(&mut self, pod: &Stored<Pod>, ignored: bool, fails_index: bool) -> bool {
-        let (Some(limit), Some(index)) = (self.limit_per_index(), index_of(pod)) else {
+    pub fn is_settled(&mut self, pod: &JobPod) -> bool {
+        let (Some(limit), Some(index)) = (self.limit_per_index(), pod.index) else {
             return true;
         };
-        if is_ending(&self.status) {
-            // The pod fails because the Job is ending, so its index is not marked as failed.
+        // If the pod fails because the Job is ending, its index is not marked as failed.
+        if is_ending(&self.status) || !(0..self.spec.completions.unwrap_or(0)).contains(&index) {
             return true;
         }
-        let mut failed = self.failed_indexes();
-        let after = Failures::before(pod).plus_one(ignored);
-        if fails_index || after.counted > limit {
-            failed.insert(index);
-            self.status.failed_indexes = Some(render(&failed));
+        let after = Failures::after(pod);
+        if pod.action == Some(Action::FailIndex) || after.counted > limit {
+            self.failed_indexes.insert(index);
         }
-        let completed = parse(self.status.completed_indexes.as_deref().unwrap_or_default());
-        let last = self.spec.completions.unwrap_or(0);
-        let mut others = self.pods.iter();
-        index >= last
-            || failed.contains(index)
-            || completed.contains(index)
-            || others.any(|other| {
-                let same = index_of(other) == Some(index) && other.uid() != pod.uid();
-                same && Failures::before(other).total() >= after.total()
+        self.failed_indexes.contains(index)
+            || self.completed_indexes.contains(index)
+            || self.pods.of_index(index).iter().any(|other| {
+                other.name() != pod.name() && other.failures_before.total() >= after.total()
             })
     }
 
     /// The number of failures for the annotation of an index's next pod.
-    pub fn failures_of(&self, index: i32, ignores: &dyn Fn(&Pod) -> bool) -> Failures {
-        let pods = self.pods.iter().filter(|pod| index_of(pod) == Some(index));
-        let after = pods.map(|pod| Failures::before(pod).plus_one(ignores(pod)));
-        after.max_by_key(|it| it.total()).unwrap_or_default()
+    pub fn failures_of(&self, index: i32) -> Failures {
+        let after = self.pods.of_index(index).iter().map(|pod| Failures::after(pod));
+        after.max_by_key(|it| (it.total(), *it)).unwrap_or_default()
     }
 }

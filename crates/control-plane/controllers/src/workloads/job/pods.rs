@@ -2,80 +2,79 @@
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector, Pod};
+use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector};
 use kontiki_apimachinery::meta::{add_finalizer, remove_finalizer};
-use kontiki_apimachinery::pod::{HasPhase, PodPhase};
+use kontiki_apimachinery::pod::PodPhase;
 
-use super::count::tracked;
-use super::failure_policy::Action;
-use super::indexes::{INDEX, Indexes, index_of, parse};
-use super::per_index::Failures;
-use super::{FINALIZER, Reconciler};
-use crate::framework::pods::{
-    burst, controller_ref, deletion_rank, finished_ms, from_template, is_active, is_finished,
-    name_prefix, name_prefix_with,
-};
+use super::indexes::INDEX;
+use super::summary::JobPod;
+use super::{BURST, FINALIZER, Reconciler};
+use crate::framework::pods::{burst, controller_ref, from_template, name_prefix, name_prefix_with};
 use crate::framework::prelude::*;
 
-/// The maximum number of pods created in one reconcile.
-const BURST: usize = 500;
 /// The initial and the maximum backoff after failures (upstream's defaults).
 const INITIAL_BACKOFF_MS: u64 = 10_000;
 const MAX_BACKOFF_MS: u64 = 600_000;
+/// The backoff has reached its maximum after this many failures.
+const MAX_BACKOFF_FAILURES: usize = 7;
+const _: () = assert!(INITIAL_BACKOFF_MS << (MAX_BACKOFF_FAILURES - 1) >= MAX_BACKOFF_MS);
 
 /// Removes the tracking finalizer from a pod.
-pub fn release(pod: &Stored<Pod>, plan: &mut Plan) {
-    plan.edit(&pod.object, |value| remove_finalizer(value, FINALIZER));
+pub fn release(pod: &Object, plan: &mut Plan) {
+    plan.edit(pod, |value| remove_finalizer(value, FINALIZER));
 }
 
-impl Reconciler<'_> {
+impl<'a> Reconciler<'a> {
     /// Removes the tracking finalizer from all pods without counting them.
     pub fn release_all(&mut self) {
-        for pod in self.pods.clone() {
-            release(&pod, &mut self.plan);
+        for pod in self.pods.tracked.values().take(BURST) {
+            release(&pod.object, &mut self.plan);
         }
     }
 
     /// Adds the tracking finalizer to adopted active pods.
     pub fn track(&mut self) {
-        let adopted: Vec<Stored<Pod>> =
-            self.active().into_iter().filter(|it| !tracked(it)).collect();
-        for pod in adopted {
+        for pod in self.pods.untracked.values().take(BURST) {
             self.plan.edit(&pod.object, |value| add_finalizer(value, FINALIZER));
         }
     }
 
     /// Deletes a pod whose result does not count.
-    pub fn delete_uncounted(&mut self, pod: &Stored<Pod>) {
+    pub fn delete_uncounted(&mut self, pod: &JobPod) {
         self.plan.delete_released(&pod.object, FINALIZER);
         self.plan.event(&self.job, "SuccessfulDelete", format!("Deleted pod: {}", pod.name()));
     }
 
     /// Removes a pod's tracking finalizer, and deletes the pod if it is active.
-    pub fn release_or_delete(&mut self, pod: &Stored<Pod>) {
-        if is_active(pod) { self.delete_uncounted(pod) } else { release(pod, &mut self.plan) }
+    pub fn release_or_delete(&mut self, pod: &JobPod) {
+        if pod.is_active {
+            self.delete_uncounted(pod)
+        } else {
+            release(&pod.object, &mut self.plan)
+        }
     }
 
     /// Creates or deletes pods to reach the desired number of active ones.
-    pub fn manage(&mut self, active: &[Stored<Pod>]) {
-        let num_active = active.len() as i32;
+    pub fn manage(&mut self) {
+        let num_active = self.n_active();
         let succeeded = self.status.succeeded.unwrap_or(0);
         let desired = match self.spec.completions {
             None if succeeded > 0 => num_active.min(self.parallelism()),
             None => self.parallelism(),
             Some(completions) => {
-                let failed = i32::try_from(self.failed_indexes().count()).unwrap_or(i32::MAX);
-                let open = completions - succeeded - failed;
+                let open = completions - succeeded - self.n_failed_indexes();
                 open.min(self.parallelism()).max(0)
             }
         };
         let excess = usize::try_from(num_active - desired).unwrap_or(0);
-        let unwanted = self.unwanted(active, excess);
-        if !unwanted.is_empty() {
-            unwanted.iter().for_each(|pod| self.delete_uncounted(pod));
+        let num_indexes = self.spec.completions.unwrap_or(0);
+        if excess > 0 || self.indexed() && self.pods.has_misplaced(num_indexes) {
+            for pod in self.unwanted(excess).into_iter().take(BURST) {
+                self.delete_uncounted(pod);
+            }
             return;
         }
-        let waiting = if self.replaces_only_failed() { self.terminating() } else { 0 };
+        let waiting = if self.pods.rules.replaces_only_failed { self.n_terminating() } else { 0 };
         let limit = i32::try_from(burst(&self.job.object, BURST)).unwrap_or(i32::MAX);
         let missing = (desired - num_active - waiting).min(limit);
         if missing <= 0 {
@@ -84,12 +83,12 @@ impl Reconciler<'_> {
         // With `backoffLimitPerIndex`, each index has its own backoff.
         let backoff = match self.limit_per_index() {
             Some(_) => 0,
-            None => self.remaining_backoff_ms(None),
+            None => self.backoff_of_job_ms(),
         };
         if backoff > 0 {
             self.plan.requeue_after_ms(backoff);
         } else if self.indexed() {
-            self.create_indexed(active, missing as usize);
+            self.create_indexed(missing as usize);
         } else {
             (0..missing).for_each(|_| self.create_pod(None));
         }
@@ -97,34 +96,30 @@ impl Reconciler<'_> {
 
     /// The pods to delete, at least this many: first those without an index and duplicates of an
     /// index.
-    fn unwanted(&self, active: &[Stored<Pod>], at_least: usize) -> Vec<Stored<Pod>> {
-        let mut ranked: Vec<&Stored<Pod>> = active.iter().collect();
-        ranked.sort_by_cached_key(|pod| deletion_rank(pod, 0, self.view.now_ms));
+    fn unwanted(&self, at_least: usize) -> Vec<&'a JobPod> {
+        let mut ranked: Vec<&JobPod> = self.pods.active.values().map(|pod| &**pod).collect();
+        ranked.sort_by_cached_key(|pod| pod.order.rank(0, self.view.now_ms));
         let mut taken = BTreeSet::new();
-        let mut is_needed = |pod: &&&Stored<Pod>| {
+        let is_needed = |pod: &&JobPod| {
             let last = self.spec.completions.unwrap_or(0);
-            let index = index_of(pod).filter(|index| (0..last).contains(index));
+            let index = pod.index.filter(|index| (0..last).contains(index));
             !self.indexed() || index.is_some_and(|index| taken.insert(index))
         };
         // The most valuable pod of an index ranks last, and is kept.
-        let (needed, excess_pods): (Vec<_>, Vec<_>) =
-            ranked.iter().rev().partition(|it| is_needed(it));
-        let more = at_least.saturating_sub(excess_pods.len());
-        let chosen = excess_pods.into_iter().chain(needed.into_iter().rev().take(more));
-        chosen.map(Stored::clone).collect()
+        let (needed, mut chosen): (Vec<_>, Vec<_>) = ranked.into_iter().rev().partition(is_needed);
+        let more = at_least.saturating_sub(chosen.len());
+        chosen.extend(needed.into_iter().rev().take(more));
+        chosen
     }
 
-    fn create_indexed(&mut self, active: &[Stored<Pod>], missing: usize) {
-        let mut taken: Indexes = active.iter().filter_map(|pod| index_of(pod)).collect();
-        taken.add_all(parse(self.status.completed_indexes.as_deref().unwrap_or_default()));
-        taken.add_all(self.failed_indexes());
-        if self.replaces_only_failed() {
-            let unfinished = self.pods.iter().filter(|pod| !is_finished(pod));
-            taken.extend(unfinished.filter_map(|pod| index_of(pod)));
-        }
-        for index in taken.absent_below(self.spec.completions.unwrap_or(0)).take(missing) {
+    fn create_indexed(&mut self, missing: usize) {
+        let mut taken = self.pods.occupied.clone();
+        taken.add_all(&self.completed_indexes);
+        taken.add_all(&self.failed_indexes);
+        let num_indexes = self.spec.completions.unwrap_or(0);
+        for index in taken.absent_from(0).take_while(|index| *index < num_indexes).take(missing) {
             let backoff = match self.limit_per_index() {
-                Some(_) => self.remaining_backoff_ms(Some(index)),
+                Some(_) => self.backoff_of_index_ms(index),
                 None => 0,
             };
             if backoff > 0 {
@@ -147,7 +142,7 @@ impl Reconciler<'_> {
         if let Some(index) = index {
             let text = index.to_string();
             if self.limit_per_index().is_some() {
-                self.failures(index).annotate(&mut pod);
+                self.failures_of(index).annotate(&mut pod);
             }
             pod.metadata.annotations.get_or_insert_default().insert(INDEX.into(), text.clone());
             pod.metadata.labels.get_or_insert_default().insert(INDEX.into(), text);
@@ -162,32 +157,28 @@ impl Reconciler<'_> {
         self.plan.create_for_owner(&pod, CreateReport::pod(&self.job));
     }
 
-    fn failures(&self, index: i32) -> Failures {
-        let ignores = |pod: &Pod| self.action_for(pod) == Some(Action::Ignore);
-        self.failures_of(index, &ignores)
+    fn backoff_of_job_ms(&self) -> u64 {
+        let failures = self.pods.recent_failures(MAX_BACKOFF_FAILURES);
+        failures.map_or(0, |(last_ms, count)| self.remaining_backoff_ms(last_ms, count))
     }
 
-    /// The remaining backoff for one index or the whole Job. It doubles from 10 s up to 10 min with
-    /// each failure since the last success, and counts from the last failure.
-    fn remaining_backoff_ms(&self, index: Option<i32>) -> u64 {
-        let ended = |desired: PodPhase| {
-            let is_relevant = move |pod: &&Stored<Pod>| {
-                pod.phase() == desired && (index.is_none() || index_of(pod) == index)
-            };
-            self.pods.iter().filter(is_relevant).map(|pod| finished_ms(pod)).collect::<Vec<_>>()
+    fn backoff_of_index_ms(&self, index: i32) -> u64 {
+        let last_ms = |phase: PodPhase| {
+            let pods = self.pods.of_index(index).iter().filter(|pod| pod.phase == phase);
+            pods.map(|pod| pod.finished_ms).max().unwrap_or(0)
         };
-        let last_success = ended(PodPhase::Succeeded).into_iter().max().unwrap_or(0);
-        let failures: Vec<u64> =
-            ended(PodPhase::Failed).into_iter().filter(|at| *at > last_success).collect();
-        let Some(last) = failures.iter().max() else {
+        let last_failure_ms = last_ms(PodPhase::Failed);
+        if last_failure_ms <= last_ms(PodPhase::Succeeded) {
             return 0;
-        };
-        let num_failures = match index {
-            Some(index) => self.failures(index).total() as usize,
-            None => failures.len(),
-        };
-        let doubled = INITIAL_BACKOFF_MS << num_failures.saturating_sub(1).min(10);
-        (last + doubled.min(MAX_BACKOFF_MS)).saturating_sub(self.view.now_ms)
+        }
+        self.remaining_backoff_ms(last_failure_ms, self.failures_of(index).total() as usize)
+    }
+
+    /// The backoff doubles from 10 s up to 10 min with each failure since the last success, and
+    /// counts from the last failure.
+    fn remaining_backoff_ms(&self, last_failure_ms: u64, num_failures: usize) -> u64 {
+        let doubled = INITIAL_BACKOFF_MS << (num_failures.clamp(1, MAX_BACKOFF_FAILURES) - 1);
+        (last_failure_ms + doubled.min(MAX_BACKOFF_MS)).saturating_sub(self.view.now_ms)
     }
 }
 

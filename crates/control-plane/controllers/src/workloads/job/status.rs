@@ -2,13 +2,9 @@
 //! immediately, Complete or Failed when the last pod has finished.
 
 use k8s_openapi::api::batch::v1::{JobCondition, JobStatus};
-use k8s_openapi::api::core::v1::Pod;
 use kontiki_apimachinery::time::unix_ms;
 
-use super::indexes::parse;
-use super::{Reconciler, success_policy};
-use crate::framework::pods::is_finished as is_ended;
-use crate::framework::view::Stored;
+use super::{BURST, Reconciler, success_policy};
 
 /// How a Job ends.
 pub struct Ending {
@@ -78,7 +74,7 @@ impl Reconciler<'_> {
         if self.past_deadline() {
             return failure("DeadlineExceeded", "Job was active longer than specified deadline");
         }
-        let failed = i32::try_from(self.failed_indexes().count()).unwrap_or(i32::MAX);
+        let failed = self.n_failed_indexes();
         if self.spec.max_failed_indexes.is_some_and(|limit| failed > limit) {
             return failure(
                 "MaxFailedIndexesExceeded",
@@ -90,15 +86,14 @@ impl Reconciler<'_> {
             return failure("FailedIndexes", "Job has failed indexes");
         }
         // Failure takes precedence over the success policy.
-        let completed = parse(self.status.completed_indexes.as_deref().unwrap_or_default());
         if self.indexed()
             && let Some(policy) = &self.spec.success_policy
-            && let Some(message) = success_policy::met(policy, &completed)
+            && let Some(message) = success_policy::met(policy, &self.completed_indexes)
         {
             return Some(Ending { success: true, reason: "SuccessPolicy".into(), message });
         }
         let complete = match self.spec.completions {
-            None => succeeded > 0 && self.active().is_empty(),
+            None => succeeded > 0 && self.n_active() == 0,
             Some(completions) => succeeded >= completions,
         };
         complete.then(|| Ending {
@@ -118,16 +113,7 @@ impl Reconciler<'_> {
         if on_failure != Some("OnFailure") {
             return false;
         }
-        let restarts = |pod: &Pod| {
-            let status = pod.status.as_ref();
-            let inits = status.and_then(|status| status.init_container_statuses.as_ref());
-            let mains = status.and_then(|status| status.container_statuses.as_ref());
-            let statuses = inits.into_iter().chain(mains).flatten();
-            statuses.map(|status| status.restart_count).sum::<i32>()
-        };
-        let running = self.pods.iter().filter(|pod| !is_ended(pod));
-        let total: i32 = running.map(|pod| restarts(pod)).sum();
-        if limit == 0 { total > 0 } else { total >= limit }
+        self.pods.n_restarts >= i64::from(limit.max(1))
     }
 
     fn past_deadline(&mut self) -> bool {
@@ -155,7 +141,7 @@ impl Reconciler<'_> {
             ("FailureTarget", "Failed")
         };
         self.set_condition(target, true, &ending.reason, &ending.message);
-        if self.is_counting_behind || !self.active().is_empty() || self.terminating() > 0 {
+        if self.is_counting_behind || self.n_active() > 0 || self.n_terminating() > 0 {
             return;
         }
         self.set_condition(last, true, &ending.reason, &ending.message);
@@ -168,8 +154,8 @@ impl Reconciler<'_> {
     }
 
     /// A suspended job has no active pods.
-    pub fn suspend(&mut self, active: &[Stored<Pod>]) {
-        for pod in active {
+    pub fn suspend(&mut self) {
+        for pod in self.pods.active.values().take(BURST) {
             self.delete_uncounted(pod);
         }
         if find(&self.status, "Suspended").is_none() {

@@ -3,10 +3,11 @@
 
 use k8s_openapi::api::batch::v1::SuccessPolicy;
 
-use super::indexes::{Indexes, parse};
+use super::indexes::parse;
+use crate::framework::ranges::Ranges;
 
 /// The condition's message for the first rule that is met.
-pub fn met(policy: &SuccessPolicy, completed: &Indexes) -> Option<String> {
+pub fn met(policy: &SuccessPolicy, completed: &Ranges) -> Option<String> {
     let rule = policy.rules.iter().position(|rule| {
         let named = rule.succeeded_indexes.as_deref().map(parse);
         let (done, all) = match &named {

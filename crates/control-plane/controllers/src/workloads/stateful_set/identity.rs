@@ -24,45 +24,31 @@ pub fn parse(name: &str) -> Option<(&str, i32)> {
     Some((parent, digits.parse().ok()?))
 }
 
-pub fn ordinal(pod: &Pod) -> Option<i32> {
-    Some(parse(pod.metadata.name.as_deref()?)?.1)
-}
-
 /// The name of the revision that a pod was created from.
-pub fn revision_of(pod: &Pod) -> &str {
-    let labels = pod.metadata.labels.as_ref();
-    labels.and_then(|labels| labels.get(REVISION_LABEL)).map_or("", String::as_str)
+pub fn revision_of(pod: &Object) -> &str {
+    pod.header.label(REVISION_LABEL).unwrap_or_default()
 }
 
 /// Whether a pod has the labels with its name and ordinal.
-fn is_labelled(pod: &Pod, name: &str, ordinal: i32) -> bool {
-    let label = |key: &str| pod.metadata.labels.as_ref().and_then(|it| it.get(key));
-    label(NAME_LABEL).is_some_and(|it| it == name)
-        && label(INDEX_LABEL).is_some_and(|it| *it == ordinal.to_string())
+pub fn is_labelled(pod: &Object, ordinal: i32) -> bool {
+    pod.header.label(NAME_LABEL) == Some(&pod.key.name)
+        && pod.header.label(INDEX_LABEL) == Some(&ordinal.to_string())
 }
 
 /// Adds the identity labels to an adopted pod. Returns whether they were missing.
-pub fn label(pod: &Stored<Pod>, ordinal: i32, plan: &mut Plan) -> bool {
-    if is_labelled(pod, pod.name(), ordinal) {
+pub fn label(pod: &Object, ordinal: i32, plan: &mut Plan) -> bool {
+    if is_labelled(pod, ordinal) {
         return false;
     }
-    let name = pod.name().to_owned();
-    plan.edit(&pod.object, |value: &mut Value| {
+    plan.edit(pod, |value: &mut Value| {
         let labels = &mut value["metadata"]["labels"];
-        labels[NAME_LABEL] = json!(name);
+        labels[NAME_LABEL] = json!(&*pod.key.name);
         labels[INDEX_LABEL] = json!(ordinal.to_string());
     });
     true
 }
 
 impl Reconciler<'_> {
-    /// Whether the pod with this ordinal should run.
-    pub fn in_range(&self, ordinal: i32) -> bool {
-        let ordinal = i64::from(ordinal);
-        let start = i64::from(self.start());
-        (start..start + i64::from(self.replicas())).contains(&ordinal)
-    }
-
     /// A new pod for an ordinal: from the current revision below the partition, and from the update
     /// revision otherwise.
     pub fn new_pod(&self, ordinal: i32, current_replicas: i32) -> Pod {
@@ -88,7 +74,7 @@ impl Reconciler<'_> {
         if let Some(spec) = &mut pod.spec {
             spec.hostname = Some(name);
             spec.subdomain = (self.spec.service_name.clone()).filter(|it| !it.is_empty());
-            self.mount_claims(spec, ordinal);
+            self.pods.rules.claims.mount(spec, ordinal);
         }
         pod
     }

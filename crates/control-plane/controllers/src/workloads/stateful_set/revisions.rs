@@ -1,14 +1,11 @@
 //! The current and the updated revision of a StatefulSet, and which old ones are kept.
 
-use std::collections::BTreeSet;
-
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
-use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
+use k8s_openapi::api::core::v1::PodTemplateSpec;
 use kontiki_base::resources::STATEFUL_SETS;
 use serde_json::json;
 
 use super::Reconciler;
-use super::identity::revision_of;
 use crate::framework::prelude::*;
 use crate::workloads::history;
 use crate::workloads::history::RevisionName;
@@ -79,13 +76,16 @@ pub fn choose(
 
 impl Reconciler<'_> {
     /// Deletes the oldest unused revisions beyond `revisionHistoryLimit`.
-    pub fn truncate_history(&mut self, pods: &[Stored<Pod>]) {
+    pub fn truncate_history(&mut self) {
         let Ok(limit) = usize::try_from(self.spec.revision_history_limit.unwrap_or(10)) else {
             return; // negative: all are kept
         };
-        let mut live: BTreeSet<&str> = pods.iter().map(|pod| revision_of(pod)).collect();
-        live.extend([self.current.name.as_str(), self.update.name.as_str()]);
-        let past: Vec<_> = self.revisions.iter().filter(|it| !live.contains(it.name())).collect();
+        let is_live = |name: &str| {
+            name == self.current.name
+                || name == self.update.name
+                || self.pods.revisions.count(name) > 0
+        };
+        let past: Vec<_> = self.revisions.iter().filter(|it| !is_live(it.name())).collect();
         let excess = past.len().saturating_sub(limit);
         for revision in past.into_iter().take(excess) {
             self.plan.delete(&revision.object);

@@ -4,16 +4,17 @@
 //! With `OrderedReady`, each pod waits until all earlier ones are available, and waiting ends the
 //! reconcile. With `Parallel`, only `maxUnavailable` limits an update.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::ops::{Bound, RangeInclusive};
 
 use k8s_openapi::api::apps::v1::StatefulSetStatus;
-use k8s_openapi::api::core::v1::Pod;
-use kontiki_apimachinery::pod::{HasPhase, PodPhase};
+use kontiki_apimachinery::pod::PodPhase;
 
-use super::identity::{self, ordinal, revision_of};
-use super::{BURST, Reconciler};
-use crate::framework::pods::{is_deleting, is_finished};
+use super::claims::Membership;
+use super::summary::Member;
+use super::{BURST, Reconciler, identity};
 use crate::framework::prelude::*;
+use crate::framework::ranges::Ranges;
 use crate::workloads::int_or_percent::IntOrPercent;
 
 /// Whether to continue with the next step.
@@ -23,62 +24,67 @@ enum Flow {
     Wait,
 }
 
-/// The pods that should run, by their offset from the first ordinal. Only the first few hundred
-/// missing ones are listed, which is as many as one reconcile can create, because `spec.replicas`
-/// may be two billion.
-type Slots<'a> = BTreeMap<usize, Option<&'a Stored<Pod>>>;
+type Ordinals = (Bound<i32>, Bound<i32>);
 
-impl Reconciler<'_> {
-    pub fn step(
-        &mut self,
-        pods: &[Stored<Pod>],
-        status: &mut StatefulSetStatus,
-    ) -> Result<(), Error> {
-        let count = usize::try_from(self.replicas()).unwrap_or(0);
-        let num_listed = count.min(pods.len() + BURST);
-        let mut replicas: Slots<'_> = (0..num_listed).map(|slot| (slot, None)).collect();
-        let mut condemned: Vec<(i32, &Stored<Pod>)> = Vec::new();
-        for pod in pods {
-            let Some(ordinal) = ordinal(pod) else {
-                continue;
-            };
-            let slot = usize::try_from(i64::from(ordinal) - i64::from(self.start())).ok();
-            match slot.filter(|slot| *slot < count) {
-                Some(slot) => _ = replicas.insert(slot, Some(pod)),
-                None => condemned.push((ordinal, pod)),
-            }
-        }
-        condemned.sort_by_key(|(ordinal, _)| std::cmp::Reverse(*ordinal));
-        let condemned: Vec<&Stored<Pod>> = condemned.into_iter().map(|(_, pod)| pod).collect();
-
-        for (&idx, replica) in &replicas {
-            let offset = i32::try_from(idx).unwrap_or(i32::MAX);
-            let Some(ordinal) = self.start().checked_add(offset) else {
-                break;
-            };
-            let current = status.current_replicas.unwrap_or(0);
-            if self.ensure_pod(ordinal, *replica, current)? == Flow::Wait && self.ordered() {
+impl<'a> Reconciler<'a> {
+    pub fn step(&mut self, status: &mut StatefulSetStatus) -> Result<(), Error> {
+        let current = status.current_replicas.unwrap_or(0);
+        for ordinal in self.unsettled() {
+            if self.ensure_pod(ordinal, current)? == Flow::Wait && self.ordered() {
                 return Ok(());
             }
         }
-        let first_unavailable = self.first_unavailable(&replicas, &condemned);
-        if self.scale_down(&condemned, first_unavailable.as_deref())? == Flow::Wait {
+        if self.scale_down()? == Flow::Wait {
             return Ok(());
         }
         if self.is_rolling_update() {
-            self.roll(&replicas, status)?;
+            self.roll(status)?;
         }
         Ok(())
     }
 
+    /// The ordinals that should run. `None` if there are none.
+    fn wanted(&self) -> Option<RangeInclusive<i32>> {
+        let last = self.start().saturating_add(self.replicas() - 1);
+        (self.replicas() > 0).then(|| self.start()..=last)
+    }
+
+    /// The ordinals below and above the wanted ones.
+    fn condemned_ordinals(&self) -> [Ordinals; 2] {
+        let above = match self.wanted() {
+            Some(wanted) => Bound::Excluded(*wanted.end()),
+            None => Bound::Included(self.start()),
+        };
+        [(Bound::Unbounded, Bound::Excluded(self.start())), (above, Bound::Unbounded)]
+    }
+
+    /// The pods that should not run, in ascending order.
+    fn condemned(&self) -> impl DoubleEndedIterator<Item = &'a Member> + use<'a> {
+        let pods = self.pods;
+        self.condemned_ordinals().into_iter().flat_map(move |range| pods.within(range))
+    }
+
+    /// The wanted ordinals for which `ensure_pod` has something to do or to wait for. Only as many
+    /// missing ones are listed as one reconcile can create, because `spec.replicas` may be two
+    /// billion.
+    fn unsettled(&self) -> BTreeSet<i32> {
+        let Some(wanted) = self.wanted() else {
+            return BTreeSet::new();
+        };
+        let n_missing = if self.ordered() { 1 } else { BURST };
+        let missing = self.pods.present.absent_from(self.start()).take(n_missing);
+        let mut ordinals: BTreeSet<i32> = missing.collect();
+        ordinals.extend(self.pods.to_repair.range(wanted.clone()));
+        if self.ordered() {
+            ordinals.extend(self.pods.unavailable.first_from(self.start()));
+        }
+        ordinals.retain(|ordinal| wanted.contains(ordinal));
+        ordinals
+    }
+
     /// Creates or repairs the pod of an ordinal that should run.
-    fn ensure_pod(
-        &mut self,
-        ordinal: i32,
-        pod: Option<&Stored<Pod>>,
-        current_replicas: i32,
-    ) -> Result<Flow, Error> {
-        let Some(pod) = pod else {
+    fn ensure_pod(&mut self, ordinal: i32, current_replicas: i32) -> Result<Flow, Error> {
+        let Some(pod) = self.pods.at(ordinal) else {
             if self.burst_left > 0
                 && !self.has_stale_claim(ordinal)?
                 && self.create_claims(ordinal)?
@@ -87,22 +93,22 @@ impl Reconciler<'_> {
             }
             return Ok(Flow::Wait);
         };
-        if is_finished(pod) {
+        if pod.phase.is_terminal() {
             // Succeeded pods are replaced too, because containers may exit with any code when their
             // node shuts down.
-            if !is_deleting(pod) {
+            if !pod.is_deleting {
                 self.delete(pod);
             }
             return Ok(Flow::Wait);
         }
-        if pod.phase() == PodPhase::Pending && self.create_claims(ordinal)? {
-            self.update_claim_owners(pod)?;
+        if pod.phase == PodPhase::Pending && self.create_claims(ordinal)? {
+            self.update_claim_owners(pod, Membership::Wanted)?;
         }
-        if self.ordered() && self.is_unavailable(pod) {
+        if self.ordered() && pod.is_unavailable() {
             return Ok(Flow::Wait);
         }
-        let labelled = identity::label(pod, ordinal, &mut self.plan);
-        if !self.has_claims(pod) {
+        let labelled = identity::label(&pod.object, ordinal, &mut self.plan);
+        if !pod.has_claims {
             let message = format!(
                 "update Pod {} in StatefulSet {} failed error: a pod's volumes cannot be changed",
                 pod.name(),
@@ -111,8 +117,8 @@ impl Reconciler<'_> {
             self.plan.warn(&self.set, "FailedUpdate", message);
             return Ok(Flow::Wait);
         }
-        if pod.phase() != PodPhase::Pending {
-            self.update_claim_owners(pod)?;
+        if pod.phase != PodPhase::Pending {
+            self.update_claim_owners(pod, Membership::Wanted)?;
         }
         if labelled {
             self.record_event("update", pod.name());
@@ -120,86 +126,69 @@ impl Reconciler<'_> {
         Ok(Flow::Continue)
     }
 
-    /// The UID of the first unavailable pod, which may be scaled down despite being unavailable.
-    /// Empty if that pod is missing.
-    fn first_unavailable(
-        &mut self,
-        replicas: &Slots<'_>,
-        condemned: &[&Stored<Pod>],
-    ) -> Option<String> {
-        for replica in replicas.values() {
-            match replica {
-                Some(pod) if !self.is_unavailable(pod) => {}
-                Some(pod) => return Some(pod.uid().to_owned()),
-                None => return Some(String::new()),
-            }
-        }
-        let mut ascending = condemned.iter().rev();
-        ascending.find(|pod| self.is_unavailable(pod)).map(|pod| pod.uid().to_owned())
-    }
-
     /// Deletes the pods beyond `spec.replicas`, highest ordinal first.
-    fn scale_down(
-        &mut self,
-        condemned: &[&Stored<Pod>],
-        first_unavailable: Option<&str>,
-    ) -> Result<Flow, Error> {
+    fn scale_down(&mut self) -> Result<Flow, Error> {
+        let pods = self.pods;
+        let ranges = self.condemned_ordinals().into_iter();
+        let to_hand_over = ranges.flat_map(|range| pods.to_hand_over.range(range)).rev();
         let mut changed = false;
-        for pod in condemned {
-            changed |= self.update_claim_owners(pod)?;
+        for pod in to_hand_over.take(BURST).flat_map(|ordinal| pods.within(*ordinal..=*ordinal)) {
+            changed |= self.update_claim_owners(pod, Membership::Condemned)?;
         }
         if changed {
             // The pods are only deleted after their claims' owner references have been stored.
             self.plan.requeue_after_ms(1);
             return Ok(Flow::Wait);
         }
-        for pod in condemned {
-            if is_deleting(pod) {
-                if self.ordered() {
-                    return Ok(Flow::Wait);
-                }
-                continue;
+        let mut descending = self.condemned().rev();
+        if !self.ordered() {
+            for pod in descending.filter(|pod| !pod.is_deleting).take(self.burst_left) {
+                self.delete(pod);
             }
-            if self.ordered() && first_unavailable != Some(pod.uid()) && !self.is_available(pod) {
-                return Ok(Flow::Wait);
-            }
-            self.delete(pod);
-            if self.ordered() {
-                return Ok(Flow::Wait);
-            }
+            return Ok(Flow::Continue);
         }
-        Ok(Flow::Continue)
+        let Some(last) = descending.next() else {
+            return Ok(Flow::Continue);
+        };
+        // An unavailable pod is only deleted if it is the first such pod. All wanted pods are
+        // available here, or the reconcile would have ended.
+        let is_first_unavailable = || pods.unavailable.first_from(0) == Some(last.ordinal);
+        if !last.is_deleting && (last.is_available || is_first_unavailable()) {
+            self.delete(last);
+        }
+        Ok(Flow::Wait)
     }
 
     /// Deletes pods of old revisions in descending order of their ordinals: all that are not
     /// available, and as many others as `maxUnavailable` allows.
-    fn roll(&mut self, replicas: &Slots<'_>, status: &mut StatefulSetStatus) -> Result<(), Error> {
+    fn roll(&mut self, status: &mut StatefulSetStatus) -> Result<(), Error> {
         let strategy = self.spec.update_strategy.as_ref();
         let rolling =
             strategy.and_then(|strategy| strategy.rolling_update.clone()).unwrap_or_default();
-        let partition = usize::try_from(rolling.partition.unwrap_or(0)).unwrap_or(0);
+        let partition = rolling.partition.unwrap_or(0).max(0);
         let max_unavailable =
             IntOrPercent::parse(rolling.max_unavailable.as_ref(), IntOrPercent::Int(1))?
                 .scaled(self.replicas(), false)
                 .max(1);
-        let update = self.update.name.clone();
-        let mut broken: Vec<&Stored<Pod>> = Vec::new();
-        let mut serving: Vec<&Stored<Pod>> = Vec::new();
-        // Pods that are not listed are missing.
-        let mut unavailable = self.replicas() - i32::try_from(replicas.len()).unwrap_or(i32::MAX);
-        for (&idx, replica) in replicas {
-            let is_unavailable = replica.is_none_or(|pod| self.is_unavailable(pod));
-            unavailable += i32::from(is_unavailable);
-            let is_due = |pod: &&Stored<Pod>| revision_of(pod) != update && !is_deleting(pod);
-            if idx >= partition {
-                let side = if is_unavailable { &mut broken } else { &mut serving };
-                side.extend(replica.filter(is_due));
-            }
+        let first_due = self.start().checked_add(partition);
+        let (Some(wanted), Some(first_due)) = (self.wanted(), first_due) else {
+            return Ok(());
+        };
+        let pods = self.pods;
+        let due = first_due..=*wanted.end();
+        if due.is_empty() || pods.outdated_broken.is_empty() && pods.outdated_serving.is_empty() {
+            return Ok(());
         }
-        let budget = usize::try_from(max_unavailable - unavailable).unwrap_or(0);
+        let mut slots = Ranges::default();
+        slots.insert_range(*wanted.start(), *wanted.end());
+        let n_serving = slots.count_common(&pods.present) - slots.count_common(&pods.unavailable);
+        let n_unavailable = self.replicas() - n_serving as i32;
+        let budget = usize::try_from(max_unavailable - n_unavailable).unwrap_or(0);
         // Replacing an unavailable pod costs no availability, and the update may fix it.
-        let due = broken.into_iter().rev();
-        for pod in due.chain(serving.into_iter().rev().take(budget)) {
+        let broken = pods.outdated_broken.range(due.clone()).rev();
+        let serving = pods.outdated_serving.range(due).rev().take(budget);
+        let ordinals = broken.chain(serving).take(self.burst_left);
+        for pod in ordinals.filter_map(|ordinal| pods.at(*ordinal)) {
             self.delete(pod);
             let current = status.current_replicas.unwrap_or(0) - 1;
             status.current_replicas = (current > 0).then_some(current);
@@ -218,7 +207,7 @@ impl Reconciler<'_> {
         self.burst_left -= 1;
     }
 
-    fn delete(&mut self, pod: &Stored<Pod>) {
+    fn delete(&mut self, pod: &Member) {
         if self.burst_left == 0 {
             return;
         }

@@ -2,15 +2,16 @@
 //! its file system, if the driver requires that.
 
 use k8s_openapi::api::core::v1::{
-    CSIPersistentVolumeSource, PersistentVolume, PersistentVolumeClaim, Pod,
+    CSIPersistentVolumeSource, PersistentVolume, PersistentVolumeClaim,
 };
 use kontiki_apimachinery::pod::{HasPhase, PodPhase};
-use kontiki_apimachinery::volumes::{LOCAL_PATH, capacity, pod_claim_names, requested_storage};
+use kontiki_apimachinery::volumes::{LOCAL_PATH, capacity, requested_storage};
 use serde_json::{Value, json};
 
 use super::RETRY_MS;
 use super::provision::bytes;
 use crate::framework::prelude::*;
+use crate::storage::claim_users::claim_users;
 use crate::storage::csi::{Call, Driver, NO_READY_NODE, capability, secrets};
 
 /// The condition of a claim whose file system has to be expanded on its node.
@@ -149,12 +150,11 @@ impl Reconciler<'_> {
     /// Expands the file system on a node where a running pod uses the volume, or waits until there
     /// is one.
     fn file_system(&mut self) -> Result<(), Error> {
-        let pods = self.view.list_decodable::<Pod>(Some(self.claim.namespace()));
-        let node = pods.iter().find_map(|pod| {
-            let uses = pod_claim_names(pod).iter().any(|name| name == self.claim.name());
-            let is_running = pod.phase() == PodPhase::Running;
-            if uses && is_running { pod.spec.as_ref()?.node_name.clone() } else { None }
-        });
+        let namespace = self.claim.namespace();
+        let node = claim_users(self.view, namespace)
+            .of(self.view, namespace, self.claim.name())
+            .filter(|pod| pod.phase() == PodPhase::Running)
+            .find_map(|pod| pod.spec.as_ref()?.node_name.clone());
         let Some(node) = node else {
             self.plan.requeue_after_ms(RETRY_MS);
             return Ok(());
