@@ -52,6 +52,7 @@ pub async fn run(world: Arc<World>, id: Id) {
             last_outage: Arc::new(|| 0),
             api_client: Arc::new(|_| std::future::ready(Err("no API server".to_owned())).boxed()),
             local_certificates: false,
+            routing_runtime: None,
             only: Some(CONTROLLERS),
         };
         let running = kontiki_controller_manager::run(local.clone(), options);

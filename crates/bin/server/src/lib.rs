@@ -125,6 +125,7 @@ struct Replica {
     /// Controllers and scheduler.
     manager: JoinHandle<()>,
     _control: DedicatedRuntime,
+    _routing: DedicatedRuntime,
     _checks: DedicatedRuntime,
     dispatcher: Arc<Dispatcher>,
     /// Tells the listeners to shut down.
@@ -189,6 +190,7 @@ impl Replica {
         health.explain_sites_with(diagnosis::explainer(rest.clone()));
         let outages = Outages::start(SystemClock::shared(), contact.clone());
         let control = DedicatedRuntime::control()?;
+        let routing = DedicatedRuntime::routing()?;
         let manager = control.run(|| {
             let options = manager_options(
                 &config,
@@ -199,6 +201,7 @@ impl Replica {
                 &authorities,
                 outages,
                 settings.clone(),
+                &routing,
             );
             options.map(|options| kontiki_controller_manager::start(consensus.clone(), options))
         })?;
@@ -268,6 +271,7 @@ impl Replica {
         Ok(Self {
             manager,
             _control: control,
+            _routing: routing,
             _checks: checks,
             dispatcher,
             stop,
@@ -496,6 +500,7 @@ fn manager_options(
     authorities: &Arc<Authorities>,
     outages: Arc<Outages>,
     live: Arc<LiveSettings>,
+    routing: &DedicatedRuntime,
 ) -> Result<kontiki_controller_manager::Options> {
     let consensus = consensus.clone();
     let dispatcher = dispatcher.clone();
@@ -544,6 +549,7 @@ fn manager_options(
         profiles,
         api_client: local_requests::handler(rest.clone()),
         local_certificates: config.local_certificates,
+        routing_runtime: Some(routing.run(tokio::runtime::Handle::current)),
         only: None,
     })
 }

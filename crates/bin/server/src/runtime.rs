@@ -2,8 +2,8 @@
 //!
 //! If Raft's heartbeats queued behind thousands of requests, or behind a reconcile that takes a
 //! second, the followers would elect another leader. So Raft has its own tokio runtime, and the
-//! controllers and the scheduler share another. The health checks have a third. Requests and agent
-//! sessions use the main runtime.
+//! controllers and the scheduler share another. The controllers that route traffic have a third,
+//! and the health checks a fourth. Requests and agent sessions use the main runtime.
 
 use anyhow::{Context as _, Result};
 use tikv_jemalloc_ctl::{Access as _, AsName as _, background_thread, max_background_threads};
@@ -64,6 +64,11 @@ impl DedicatedRuntime {
     /// Starts the threads of the controllers and the scheduler.
     pub fn control() -> Result<Self> {
         Self::start("kontiki-control", CONTROL_THREADS, || {})
+    }
+
+    /// Starts the thread of the controllers that route traffic.
+    pub fn routing() -> Result<Self> {
+        Self::start("kontiki-routing", 1, || {})
     }
 
     /// Starts the thread of the health checks. They get a single thread, so that the CPU time of

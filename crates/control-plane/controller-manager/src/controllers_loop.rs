@@ -5,24 +5,29 @@
 //! only be reconciled again after its writes were applied on this replica, so that a controller
 //! always sees its own earlier writes.
 //!
-//! Each iteration gives one time slice to the controllers that route traffic, and then one time
-//! slice to the other controllers.
+//! There are two such loops. The controllers that route traffic have their own, on its own thread,
+//! so that no reconcile of another controller can delay an endpoint.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use futures::future::join;
 use kontiki_base::metrics::METRICS;
 use kontiki_base::resources::{PODS, ResourceId};
+use kontiki_base::task::{TaskKind, spawn};
 use kontiki_controllers::commit::{Committed, commit};
 use kontiki_controllers::{
-    CONTROLLERS, Plan, View, WorkKey, Write, map_object, map_update, with_metadata,
+    CONTROLLERS, Plan, Role, View, WorkKey, Write, map_object, map_update, with_metadata,
 };
 use kontiki_registry::{Actor, ServedKinds};
 use kontiki_replication::ReplicatedStore;
+use kontiki_scheme::custom::CRD_RESOURCE;
 use kontiki_state::command::CONFIGURATION;
 use kontiki_state::{Event, EventKind, Object, Snapshot};
+use tokio::runtime::Handle;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::events::Events;
 use crate::feed::{Feed, FeedUpdate};
@@ -42,19 +47,18 @@ mod verdicts;
 mod wait;
 
 use api_requests::RequestCache;
-use barriers::Barriers;
+use barriers::{Barriers, Request, Requester};
 use bundle::Bundle;
 use decode_errors::DecodeErrorLog;
-use overload::Rollouts;
-use pacer::Pacer;
-use pipeline::{Pipelines, Priority};
+use overload::{Load, Rollouts};
+use pipeline::Pipeline;
 use proposals::Outcome;
 use relist::Relist;
 
 /// The maximum number of keys reconciled against one snapshot.
 const BATCH_SIZE: usize = 256;
-/// The maximum duration of a batch. The limit keeps endpoint changes from waiting behind a long
-/// batch. A lower limit would reduce throughput, because it causes more log entries and more reads
+/// The maximum duration of a batch. The limit keeps its first plans from waiting for the
+/// others. A lower limit would reduce throughput, because it causes more log entries and more reads
 /// of the feed.
 const TIME_SLICE: Duration = Duration::from_millis(200);
 /// The number of keys that are reconciled between two readings of the clock.
@@ -81,6 +85,7 @@ impl Namespaced for WorkItem {
 }
 
 struct Loop<B> {
+    role: Role,
     backend: B,
     options: Options,
     /// When the term began, on the monotonic clock. Changes of the wall clock must not affect the
@@ -90,10 +95,12 @@ struct Loop<B> {
     relist: Relist,
     /// The served kinds, including custom ones, as of the last refresh.
     served: ServedKinds,
-    pipelines: Pipelines,
+    pipeline: Pipeline,
     barriers: Barriers,
-    rollouts: Rollouts,
-    pacer: Pacer,
+    routing: Requester,
+    /// `None` in the routing loop.
+    rollouts: Option<Rollouts>,
+    load: Arc<Load>,
     api_requests: RequestCache,
     decode_errors: DecodeErrorLog,
     indexes: kontiki_controllers::Indexes,
@@ -103,55 +110,34 @@ struct Loop<B> {
     verdicts: Arc<kontiki_controllers::NeighbourVerdicts>,
 }
 
-/// Runs until fenced.
+/// Runs both loops until one is fenced.
 pub async fn run<B: ReplicatedStore + Clone>(
     backend: B,
     options: Options,
     elected_at: Duration,
 ) -> Ended {
-    let mut served = ServedKinds::default();
-    served.update(&backend.store().snapshot());
-    let name = "kube-controller-manager";
-    let events = Events::new(Actor::Controller { name, field_manager: name }, &options);
-    // Controllers watch the resources of all kinds, and the cluster's settings.
-    let stored = served.kinds().stored().map(|kind| kind.resource().clone());
-    let watched: Vec<ResourceId> = stored.chain([CONFIGURATION.into()]).collect();
-    let feed = Feed::start(backend.store(), &watched);
-    let mut this = Loop {
-        backend,
-        options,
-        elected_at,
-        feed,
-        relist: Relist::paced(),
-        served,
-        pipelines: Pipelines::new(),
-        barriers: Barriers::default(),
-        rollouts: Rollouts::new(),
-        pacer: Pacer::default(),
-        api_requests: RequestCache::default(),
-        decode_errors: DecodeErrorLog::default(),
-        indexes: kontiki_controllers::Indexes::default(),
-        events,
-        overflowed: false,
-        verdicts: Arc::default(),
+    let load = Arc::new(Load::default());
+    let (requester, barriers) = barriers::channel();
+    let new_loop = |role: Role, barriers: Barriers| {
+        Loop::new(
+            role,
+            backend.clone(),
+            options.clone(),
+            elected_at,
+            barriers,
+            requester.clone(),
+            Arc::clone(&load),
+        )
     };
-    for (idx, controller) in CONTROLLERS.iter().enumerate() {
-        for key in controller.initial_keys() {
-            this.enqueue((idx, key));
-        }
-    }
-    this.replay_recent_events();
-    this.relist_all();
-    loop {
-        if let Some(ended) = this.run_once() {
-            return ended;
-        }
-        if this.has_backlog() {
-            tokio::task::yield_now().await;
-        }
-        if let Some(ended) = this.wait().await {
-            return ended;
-        }
+    let routing = {
+        let _runtime = options.routing_runtime.as_ref().map(Handle::enter);
+        AbortOnDropHandle::new(spawn(TaskKind::Controller, new_loop(Role::Routing, barriers).run()))
+    };
+    let general = new_loop(Role::General, Barriers::default()).run();
+    tokio::select! {
+        biased;
+        Ok(ended) = routing => ended,
+        ended = general => ended,
     }
 }
 
@@ -166,20 +152,95 @@ struct Prepared {
 }
 
 impl<B: ReplicatedStore + Clone> Loop<B> {
+    fn new(
+        role: Role,
+        backend: B,
+        options: Options,
+        elected_at: Duration,
+        barriers: Barriers,
+        routing: Requester,
+        load: Arc<Load>,
+    ) -> Self {
+        let mut served = ServedKinds::default();
+        served.update(&backend.store().snapshot());
+        let name = "kube-controller-manager";
+        let events = Events::new(Actor::Controller { name, field_manager: name }, &options);
+        // Controllers watch the resources of kinds, and the cluster's settings. The loop itself
+        // learns of new kinds from their definitions.
+        let stored = served.kinds().stored().map(|kind| kind.resource().clone());
+        let mut watched: Vec<ResourceId> = stored.chain([CONFIGURATION.into()]).collect();
+        watched.retain(|resource| role.watches(resource) || resource == CRD_RESOURCE);
+        let feed = Feed::start_filtered(backend.store(), &watched, move |it| !role.ignores(it));
+        let queue_name = match role {
+            Role::Routing => "routing",
+            Role::General => "controllers",
+        };
+        Self {
+            role,
+            backend,
+            options,
+            elected_at,
+            feed,
+            relist: Relist::paced(),
+            served,
+            pipeline: Pipeline::new(queue_name),
+            barriers,
+            routing,
+            rollouts: (role == Role::General).then(Rollouts::new),
+            load,
+            api_requests: RequestCache::default(),
+            decode_errors: DecodeErrorLog::default(),
+            indexes: kontiki_controllers::Indexes::default(),
+            events,
+            overflowed: false,
+            verdicts: Arc::default(),
+        }
+    }
+
+    async fn run(mut self) -> Ended {
+        for (idx, controller) in CONTROLLERS.iter().enumerate() {
+            for key in controller.initial_keys() {
+                self.enqueue((idx, key));
+            }
+        }
+        self.replay_recent_events();
+        self.relist_all();
+        loop {
+            if let Some(ended) = self.run_once() {
+                return ended;
+            }
+            if self.has_backlog() {
+                tokio::task::yield_now().await;
+            }
+            if let Some(ended) = self.wait().await {
+                return ended;
+            }
+        }
+    }
+
     /// Returns whether the key will be reconciled.
     fn enqueue(&mut self, item: WorkItem) -> bool {
-        if !self.options.runs(CONTROLLERS[item.0].name()) {
+        if Role::of(item.0) != self.role || !self.options.runs(CONTROLLERS[item.0].name()) {
             return false;
         }
-        let is_queued = self.pipelines.queue_of(&item).add(item);
+        let is_queued = self.pipeline.queue.add(item);
         self.overflowed |= !is_queued;
         is_queued
+    }
+
+    /// Reconciles some keys once more for a plan of the general loop.
+    fn add_barrier(&mut self, request: Request) {
+        for item in request.items {
+            if self.enqueue(item.clone()) {
+                self.barriers.add(item, Arc::clone(&request.hold));
+            }
+        }
     }
 
     /// Ends the processing of a key. A key that failed is retried with a backoff.
     fn finish(&mut self, item: &WorkItem, has_succeeded: bool, now: Duration) {
         self.barriers.end(item);
-        let queue = self.pipelines.queue_of(item);
+        let queue = &mut self.pipeline.queue;
         queue.done(item);
         if has_succeeded {
             queue.succeeded(item);
@@ -218,7 +279,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         for resource in self.served.update(&self.backend.store().snapshot()) {
             if self.served.kinds().by_resource(&resource).is_none() {
                 self.feed.unfollow(&resource);
-            } else if self.feed.follow(&resource) {
+            } else if self.role.watches(&resource) && self.feed.follow(&resource) {
                 self.relist.add(vec![resource]);
             }
         }
@@ -242,9 +303,10 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
 
     fn enqueue_events(&mut self, events: &[Arc<Event>]) {
         let snapshot = self.backend.store().snapshot();
+        self.indexes.catch_up(&snapshot);
         let items = self.with_view(&snapshot, |view| {
             let items = events.iter().flat_map(|event| {
-                map_event(view, event).into_iter().map(move |item| (event, item))
+                map_event(self.role, view, event).into_iter().map(move |item| (event, item))
             });
             items.collect::<Vec<_>>()
         });
@@ -253,7 +315,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
             // key's own object. If other changes ended it too, each of thousands of new nodes would
             // cause a pass over all nodes.
             let is_own = || item.1 == WorkKey::for_object(&event.object);
-            let queue = self.pipelines.queue_of(&item);
+            let queue = &mut self.pipeline.queue;
             if queue.is_cooling_down(&item)
                 && (CONTROLLERS[item.0].is_urgent(event) || (is_own() && is_spec_change(event)))
             {
@@ -263,15 +325,16 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         }
     }
 
-    /// Processes new events, and a batch of keys of each priority.
+    /// Processes new events, and a batch of keys.
     fn run_once(&mut self) -> Option<Ended> {
         self.process_feed();
         self.process_verdicts();
         let start = self.options.clock.monotonic();
-        for pipeline in &mut self.pipelines.0 {
-            pipeline.queue.tick(start);
+        self.pipeline.queue.tick(start);
+        while let Some(request) = self.barriers.try_next_request() {
+            self.add_barrier(request);
         }
-        self.pacer.tick(start);
+        self.load.pacer.lock().tick(start);
         self.check_load(start);
         if std::mem::take(&mut self.overflowed) {
             self.relist_all();
@@ -280,14 +343,14 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         if relists {
             self.relist_slice();
         }
-        for priority in [Priority::Routing, Priority::Normal] {
-            // Polling also submits the proposals of the previous batch.
-            while let Some(outcome) = self.pipelines.advance().now_or_never() {
-                if let Some(ended) = outcome.and_then(|it| self.handle_results(it)) {
-                    return Some(ended);
-                }
+        while let Some(outcome) = self.pipeline.advance().now_or_never() {
+            if let Some(ended) = outcome.and_then(|it| self.handle_results(it)) {
+                return Some(ended);
             }
-            self.run_batch(priority);
+        }
+        self.run_batch();
+        if self.role == Role::Routing {
+            *self.load.routing_waits_since.lock() = self.pipeline.queue.waits_since();
         }
         if relists {
             self.relist.pause(start, self.options.clock.monotonic());
@@ -298,29 +361,28 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
 
     /// Proposes the plans that have passed admission. Then reconciles as many keys as the limits
     /// allow, and proposes their plans.
-    fn run_batch(&mut self, priority: Priority) {
-        if !self.pipelines[priority].can_proceed() {
+    fn run_batch(&mut self) {
+        if !self.pipeline.can_proceed() {
             return;
         }
         let snapshot = self.backend.store().snapshot();
         let start = self.options.clock.monotonic();
         let mut bundles = Bundle::for_each_lane();
-        while self.pipelines[priority].can_propose()
-            && let Some(prepared) = self.pipelines[priority].admitted.pop_front()
+        while self.pipeline.can_propose()
+            && let Some(prepared) = self.pipeline.admitted.pop_front()
         {
-            self.pipelines[priority].queue.unblock(&prepared.item);
+            self.pipeline.queue.unblock(&prepared.item);
             self.add_to_bundle(prepared, &mut bundles, start);
         }
         // Each atomic plan gets its own proposal, so a batch may exceed the limit of proposals in
         // flight.
-        let n_chunks =
-            if self.pipelines[priority].can_reconcile() { BATCH_SIZE / CHUNK_SIZE } else { 0 };
+        let n_chunks = if self.pipeline.can_reconcile() { BATCH_SIZE / CHUNK_SIZE } else { 0 };
         for _ in 0..n_chunks {
-            let queue = &mut self.pipelines[priority].queue;
+            let queue = &mut self.pipeline.queue;
             let items = std::iter::from_fn(|| queue.take()).take(CHUNK_SIZE).collect();
             self.reconcile(&snapshot, items, &mut bundles);
             let is_over = self.options.clock.monotonic() >= start + TIME_SLICE;
-            if is_over || !self.pipelines[priority].queue.has_ready() {
+            if is_over || !self.pipeline.queue.has_ready() {
                 break;
             }
         }
@@ -343,13 +405,15 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
             METRICS.reconciles_total.inc();
             self.barriers.begin(&item);
             match plan {
-                Ok((_, plan)) if self.rollouts.defers(&item, &plan) => {
-                    self.pipelines.queue_of(&item).done(&item);
+                Ok((_, plan))
+                    if self.rollouts.as_mut().is_some_and(|it| it.defers(&item, &plan)) =>
+                {
+                    self.pipeline.queue.done(&item);
                 }
                 Ok((prerequisites, plan)) => {
                     let cooldown = self.cooldown(&item, &plan, elapsed);
                     if !cooldown.is_zero() {
-                        self.pipelines.queue_of(&item).cool_down(&item, now + cooldown);
+                        self.pipeline.queue.cool_down(&item, now + cooldown);
                     }
                     if let Some(prepared) = self.prepare(snapshot, item, plan, prerequisites, now) {
                         self.add_to_bundle(prepared, bundles, now);
@@ -371,8 +435,9 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         let mut cooldown = Duration::ZERO;
         let max = CONTROLLERS[item.0].max_cooldown();
         if !max.is_zero() && !plan.writes.is_empty() {
-            self.pacer.record_write(item);
-            cooldown = self.pacer.delay(max);
+            let mut pacer = self.load.pacer.lock();
+            pacer.record_write(item);
+            cooldown = pacer.delay(max);
         }
         if elapsed >= SLOW_RECONCILE && is_status_only(plan) {
             cooldown = cooldown.max((elapsed * COOLDOWN_FACTOR).min(MAX_COOLDOWN));
@@ -389,14 +454,8 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         prerequisites: BTreeSet<WorkItem>,
         now: Duration,
     ) -> Option<Prepared> {
-        let mut barriers = Vec::new();
-        for key in prerequisites {
-            if self.enqueue(key.clone()) {
-                barriers.push(self.barriers.after_next(key));
-            }
-        }
-        let is_urgent = Priority::of(&item) == Priority::Routing || is_status_only(&plan);
-        let pipeline = &mut self.pipelines[Priority::of(&item)];
+        let is_urgent = self.role == Role::Routing || is_status_only(&plan);
+        let pipeline = &mut self.pipeline;
         if let Some(after) = plan.requeue_after {
             pipeline.queue.add_at(item.clone(), now + after);
         }
@@ -415,9 +474,10 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         let quota = self.backend.store().quota();
         let writer = self.options.component(snapshot, actor).with_quota(quota);
         let key = item.clone();
+        let routing = self.routing.clone();
         let mut preparing = Box::pin(async move {
-            let committed = commit(&kinds, writer, plan.writes, plan.atomic).await;
-            futures::future::join_all(barriers).await;
+            let committing = commit(&kinds, writer, plan.writes, plan.atomic);
+            let ((), committed) = join(routing.after_next(prerequisites), committing).await;
             Prepared { item, committed, is_urgent, atomic: plan.atomic }
         });
         let prepared = preparing.as_mut().now_or_never();
@@ -442,13 +502,13 @@ fn is_spec_change(event: &Event) -> bool {
 }
 
 /// The keys to reconcile because of a change.
-fn map_event(view: &View<'_>, event: &Event) -> Vec<WorkItem> {
+fn map_event(role: Role, view: &View<'_>, event: &Event) -> Vec<WorkItem> {
     match &event.previous {
         Some(previous) if event.kind == EventKind::Modified => {
-            map_update(view, previous, &event.object)
+            map_update(role, view, previous, &event.object)
         }
         // The event of a deletion carries the object's last state.
-        _ => map_object(view, &event.object),
+        _ => map_object(role, view, &event.object),
     }
 }
 

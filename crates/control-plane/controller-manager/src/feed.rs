@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_base::resources::{CONFIG_MAPS, EVENTS, LEASES, ResourceId, SECRETS};
-use kontiki_state::{Event, EventKind, Interest, Revision, Store, Subscription};
+use kontiki_state::{Event, EventKind, Interest, Object, Revision, Store, Subscription};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -40,6 +40,8 @@ struct Shared {
     notify: Notify,
     /// Notified instead of `notify` if the first events of the backlog are not urgent.
     notify_later: Notify,
+    /// An event is dropped unless this accepts the old or the new state of its object.
+    filter: Box<dyn Fn(&Object) -> bool + Send + Sync>,
 }
 
 #[derive(Default)]
@@ -62,11 +64,21 @@ pub enum FeedUpdate {
 impl Feed {
     /// Watches `resources` from the current revision.
     pub fn start(store: &Store, resources: &[ResourceId]) -> Self {
+        Self::start_filtered(store, resources, |_| true)
+    }
+
+    /// Like `start`, but only for the objects that `filter` accepts before or after a change.
+    pub fn start_filtered(
+        store: &Store,
+        resources: &[ResourceId],
+        filter: impl Fn(&Object) -> bool + Send + Sync + 'static,
+    ) -> Self {
         let shared = Shared {
             store: store.clone(),
             backlog: Mutex::default(),
             notify: Notify::new(),
             notify_later: Notify::new(),
+            filter: Box::new(filter),
         };
         let mut feed = Self { shared: Arc::new(shared), subscriptions: BTreeMap::new() };
         for resource in resources {
@@ -143,8 +155,14 @@ impl Shared {
             && let Some(cursor) = backlog.cursors.get_mut(resource)
         {
             match self.store.events_since(resource, *cursor, usize::MAX) {
-                Ok(events) => {
+                Ok(mut events) => {
                     *cursor = events.last().map_or(*cursor, |last| last.revision);
+                    events.retain(|event| {
+                        event.previous.iter().chain([&event.object]).any(|it| (self.filter)(it))
+                    });
+                    if events.is_empty() {
+                        return;
+                    }
                     let has_urgent = events.iter().any(|event| is_urgent(event));
                     backlog.add(events);
                     can_wait = !has_urgent && !backlog.has_gap;
@@ -226,6 +244,18 @@ mod tests {
         create(&store, "secrets", "e");
         create(&store, "pods", "f");
         assert_eq!(taken(&mut feed), ["e", "f"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn filtered_events_do_not_wake_the_reader() {
+        let store = Store::default();
+        let is_wanted = |pod: &Object| &*pod.key.name == "wanted";
+        let mut feed = Feed::start_filtered(&store, std::slice::from_ref(PODS), is_wanted);
+        create(&store, "pods", "other");
+        assert!(tokio::time::timeout(2 * MAX_WAKE_DELAY, feed.changed()).await.is_err());
+        create(&store, "pods", "wanted");
+        feed.changed().await;
+        assert_eq!(taken(&mut feed), ["wanted"]);
     }
 
     #[tokio::test(start_paused = true)]

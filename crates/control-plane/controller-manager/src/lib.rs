@@ -35,6 +35,7 @@ use kontiki_scheduler::Profile;
 use kontiki_state::{Snapshot, Term};
 pub use placement::{Placement, place};
 use serde_json::Value;
+use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;
@@ -74,6 +75,9 @@ pub struct Options {
     pub api_client: ApiClient,
     /// Whether the local authority stands in for missing TLS Secrets while no issuer is set.
     pub local_certificates: bool,
+    /// Where the controllers that route traffic run. With `None`, they share the threads of the
+    /// others, as a simulation needs.
+    pub routing_runtime: Option<Handle>,
     /// The names of the controllers to run. `None` runs all.
     pub only: Option<&'static [&'static str]>,
 }

@@ -237,8 +237,12 @@ impl<K: Clone + Eq + Hash + Ord + Namespaced> WorkQueue<K> {
 
     /// How long the oldest ready key has been waiting, not counting namespaces that are blocked.
     pub fn delay(&self) -> Duration {
-        let oldest = self.turns.iter().filter_map(|it| Some(self.ready.get(it)?.front()?.1)).min();
-        oldest.map_or(Duration::ZERO, |since| since.elapsed())
+        self.waits_since().map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// When the oldest ready key became ready, not counting namespaces that are blocked.
+    pub fn waits_since(&self) -> Option<Instant> {
+        self.turns.iter().filter_map(|it| Some(self.ready.get(it)?.front()?.1)).min()
     }
 
     pub fn has_ready(&self) -> bool {

@@ -49,6 +49,7 @@ pub fn options() -> Options {
             Box::pin(std::future::ready(Err("no API in this test".to_owned())))
         }),
         local_certificates: false,
+        routing_runtime: None,
         only: None,
     }
 }

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use kontiki_base::resources::ResourceId;
+use kontiki_base::resources::{CONFIG_MAPS, PODS, ResourceId};
 use kontiki_state::Object;
 
+use crate::framework::pods::may_have_address;
 use crate::{Controller, View, Watch, WorkKey, maps_to_same_keys};
 
 /// The controllers that the manager runs.
@@ -77,6 +78,38 @@ pub static CONTROLLERS: &[&dyn Controller] = &[
     &crate::bootstrap::custom_resource_definitions::CrdFinalizer,
 ];
 
+/// The two groups of controllers, each of which runs on its own thread.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// The controllers whose writes decide where nodes send traffic.
+    Routing,
+    General,
+}
+
+impl Role {
+    pub const ALL: [Self; 2] = [Self::Routing, Self::General];
+
+    /// The role of the controller with this index in `CONTROLLERS`.
+    pub fn of(controller: usize) -> Self {
+        if CONTROLLERS[controller].routes_traffic() { Self::Routing } else { Self::General }
+    }
+
+    /// Whether one of the controllers watches a resource.
+    pub fn watches(self, resource: &ResourceId) -> bool {
+        watches_of(self, resource).next().is_some()
+    }
+
+    /// Whether an object is known to map to no key of this role. This only reads the header, so
+    /// that frequent writes need not even wake the routing thread.
+    pub fn ignores(self, object: &Object) -> bool {
+        match (self, &object.key.resource) {
+            (Self::Routing, PODS) => !may_have_address(object),
+            (Self::Routing, CONFIG_MAPS) => *object.key.namespace != *kontiki_settings::NAMESPACE,
+            _ => false,
+        }
+    }
+}
+
 /// A watch, and the index of its controller in `CONTROLLERS`.
 type IndexedWatch = (usize, &'static Watch);
 
@@ -97,37 +130,35 @@ static WATCHES: LazyLock<BTreeMap<Option<&'static str>, Vec<IndexedWatch>>> = La
     by_resource
 });
 
-fn watches_of(resource: &ResourceId) -> impl Iterator<Item = &IndexedWatch> {
+fn watches_of(role: Role, resource: &ResourceId) -> impl Iterator<Item = &IndexedWatch> {
     let by_resource: &BTreeMap<Option<&str>, Vec<IndexedWatch>> = &WATCHES;
     let named = by_resource.get(&Some(resource.as_str()));
-    named.or_else(|| by_resource.get(&None)).into_iter().flatten()
+    let watches = named.or_else(|| by_resource.get(&None)).into_iter().flatten();
+    watches.filter(move |(idx, _)| Role::of(*idx) == role)
 }
 
-/// The keys to reconcile because an object exists or was deleted, each with the index of its
+/// The keys of a role to reconcile because an object exists or was deleted, each with the index of its
 /// controller in `CONTROLLERS`.
-pub fn map_object(view: &View<'_>, object: &Object) -> Vec<(usize, WorkKey)> {
+pub fn map_object(role: Role, view: &View<'_>, object: &Object) -> Vec<(usize, WorkKey)> {
     let mut keys = Vec::new();
-    for (idx, watch) in watches_of(&object.key.resource) {
+    for (idx, watch) in watches_of(role, &object.key.resource) {
         keys.extend((watch.map)(view, object).into_iter().map(|key| (*idx, key)));
     }
     keys
 }
 
-/// Like `map_object`, for the controllers that route traffic.
-pub fn routing_keys(view: &View<'_>, object: &Object) -> Vec<(usize, WorkKey)> {
-    watches_of(&object.key.resource)
-        .filter(|(idx, _)| CONTROLLERS[*idx].routes_traffic())
-        .flat_map(|(idx, watch)| (watch.map)(view, object).into_iter().map(|key| (*idx, key)))
-        .collect()
-}
-
 /// Like `map_object`, for an update. If necessary, this includes the keys that only the previous
 /// state affects.
-pub fn map_update(view: &View<'_>, previous: &Object, object: &Object) -> Vec<(usize, WorkKey)> {
+pub fn map_update(
+    role: Role,
+    view: &View<'_>,
+    previous: &Object,
+    object: &Object,
+) -> Vec<(usize, WorkKey)> {
     let is_replaced = previous.header.uid != object.header.uid;
     let also = (!maps_to_same_keys(previous, object)).then_some(previous);
     let mut keys = Vec::new();
-    for (idx, watch) in watches_of(&object.key.resource) {
+    for (idx, watch) in watches_of(role, &object.key.resource) {
         if is_replaced || (watch.is_relevant)(previous, object) {
             for state in [object].into_iter().chain(also) {
                 keys.extend((watch.map)(view, state).into_iter().map(|key| (*idx, key)));

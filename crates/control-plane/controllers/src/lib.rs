@@ -3,6 +3,7 @@
 //!
 //! A controller remembers nothing: it compares the actual with the desired state and returns what
 //! is missing. It must be idempotent, because it runs again after every change and every failure.
+//! The view provides indexes and summaries, so that a reconcile need not read what has not changed.
 //!
 //! Not here: tokio, a clock, or randomness (the write path generates names and UIDs). Controllers
 //! never call each other's `reconcile` and only interact through objects, although related ones
@@ -23,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use auth::certificates::CertificateSigner;
-pub use controllers::{CONTROLLERS, map_object, map_update, routing_keys};
+pub use controllers::{CONTROLLERS, Role, map_object, map_update};
 pub use framework::api_request::{ApiRequest, ApiResponse, ApiResponses};
 pub use framework::indexes::Indexes;
 pub use framework::partial_pod::PartialPod;
@@ -120,8 +121,8 @@ pub trait Controller: Send + Sync {
     fn initial_keys(&self) -> Vec<WorkKey> {
         Vec::new()
     }
-    /// Whether nodes route traffic based on this controller's writes. The keys of such a controller
-    /// are reconciled before all others.
+    /// Whether nodes route traffic based on this controller's writes. Such controllers have a
+    /// thread of their own.
     fn routes_traffic(&self) -> bool {
         false
     }

@@ -10,7 +10,10 @@ use std::time::Duration;
 use kontiki_base::metrics::METRICS;
 use kontiki_controllers::Plan;
 use kontiki_replication::ReplicatedStore;
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
+use super::pacer::Pacer;
 use super::{Loop, WorkItem};
 use crate::queue::WorkQueue;
 
@@ -26,6 +29,14 @@ const STARVATION_PERIOD: Duration = Duration::from_secs(1);
 /// Events are throttled while some work has been waiting for at least this long. The delay is long
 /// enough that a short burst of work loses no Events.
 const THROTTLE_DELAY: Duration = Duration::from_secs(10);
+
+/// What the routing loop and the general loop know of each other's load.
+#[derive(Default)]
+pub(super) struct Load {
+    pub(super) pacer: Mutex<Pacer>,
+    /// Since when the oldest key of the routing loop has been waiting.
+    pub(super) routing_waits_since: Mutex<Option<Instant>>,
+}
 
 /// Limits how fast new rollouts begin. All times are readings of the loop's monotonic clock.
 pub(super) struct Rollouts {
@@ -101,19 +112,21 @@ impl Drop for Rollouts {
 
 impl<B: ReplicatedStore + Clone> Loop<B> {
     pub(super) fn check_load(&mut self, now: Duration) {
-        if now < self.rollouts.next_check {
+        let Some(rollouts) = self.rollouts.as_mut().filter(|it| now >= it.next_check) else {
             return;
-        }
-        self.rollouts.next_check = now + CHECK_PERIOD;
-        let queue_delay = self.pipelines.queues().map(WorkQueue::delay).max().unwrap_or_default();
-        for item in self.rollouts.release(queue_delay, now) {
-            self.enqueue(item);
-        }
-        let delay = queue_delay.max(self.rollouts.waiting.delay());
-        self.rollouts.was_behind = delay > MAX_QUEUE_DELAY;
+        };
+        rollouts.next_check = now + CHECK_PERIOD;
+        let routing_delay = self.load.routing_waits_since.lock().map(|since| since.elapsed());
+        let queue_delay = self.pipeline.queue.delay().max(routing_delay.unwrap_or_default());
+        let released = rollouts.release(queue_delay, now);
+        let delay = queue_delay.max(rollouts.waiting.delay());
+        rollouts.was_behind = delay > MAX_QUEUE_DELAY;
         self.options.event_throttle.set_active(delay >= THROTTLE_DELAY);
         METRICS.controller_delay_seconds.set(delay.as_secs());
-        METRICS.rollouts_waiting.set(self.rollouts.waiting.len() as u64);
+        METRICS.rollouts_waiting.set(rollouts.waiting.len() as u64);
+        for item in released {
+            self.enqueue(item);
+        }
     }
 }
 

@@ -10,7 +10,6 @@ use kontiki_replication::{ProposeError, ReplicatedStore};
 use kontiki_state::{Op, OpResult, Proposal};
 
 use super::bundle::{Bundle, PlanOps};
-use super::pipeline::Priority;
 use super::{Loop, Prepared};
 use crate::Ended;
 
@@ -68,9 +67,9 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
     }
 
     pub(super) fn propose(&mut self, bundle: Bundle, atomic: bool) {
-        let Some(priority) = bundle.members.first().map(|it| Priority::of(&it.item)) else {
+        if bundle.members.is_empty() {
             return;
-        };
+        }
         let kind = |op: &Op| match op {
             Op::Delete { .. } => OpKind::Delete,
             _ => OpKind::Other,
@@ -81,7 +80,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         let backend = self.backend.clone();
         let lane = bundle.lane;
         let members = bundle.members;
-        self.pipelines[priority].in_flight.push(Box::pin(async move {
+        self.pipeline.in_flight.push(Box::pin(async move {
             Outcome { members, ops, results: backend.propose(proposal, lane).await }
         }));
     }

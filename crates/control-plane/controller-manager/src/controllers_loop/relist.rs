@@ -11,6 +11,7 @@ use kontiki_base::limits;
 use kontiki_base::resources::{EVENTS, ResourceId};
 use kontiki_controllers::map_object;
 use kontiki_replication::ReplicatedStore;
+use kontiki_state::Snapshot;
 
 use super::{Loop, WorkItem};
 use crate::sweep::{SLICE_SIZE, Sweep};
@@ -68,29 +69,33 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         if snapshot.len() <= UNPACED_OBJECTS {
             return;
         }
-        for resource in snapshot.resources().filter(|it| *it != EVENTS) {
-            let after = store.replay_start(resource, REPLAYED_EVENTS);
+        for resource in self.watched_resources(&snapshot).into_iter().filter(|it| it != EVENTS) {
+            let after = store.replay_start(&resource, REPLAYED_EVENTS);
             // The relist finds whatever is missing here.
-            if let Ok(events) = store.events_since(resource, after, REPLAYED_EVENTS) {
+            if let Ok(events) = store.events_since(&resource, after, REPLAYED_EVENTS) {
                 self.enqueue_events(&events);
             }
         }
+    }
+
+    fn watched_resources(&self, snapshot: &Snapshot) -> Vec<ResourceId> {
+        snapshot.resources().filter(|resource| self.role.watches(resource)).cloned().collect()
     }
 
     /// Starts a relist of all objects. Large resources come last, so that the others don't have to
     /// wait for a million pods.
     pub(super) fn relist_all(&mut self) {
         let snapshot = self.backend.store().snapshot();
-        let mut resources: Vec<ResourceId> = snapshot.resources().cloned().collect();
+        let mut resources = self.watched_resources(&snapshot);
         resources.sort_by_key(|resource| snapshot.count(resource) / SLICE_SIZE);
         self.relist.add(resources);
     }
 
-    /// Whether the next slice may be listed. The relist leaves half of each queue free for events.
+    /// Whether the next slice may be listed. The relist leaves half of the queue free for events.
     pub(super) fn can_relist(&self, now: Duration) -> bool {
         !self.relist.is_done()
             && self.relist.resumes_at <= now
-            && self.pipelines.queues().all(|it| it.len() < limits::WORK_QUEUE_KEYS / 2)
+            && self.pipeline.queue.len() < limits::WORK_QUEUE_KEYS / 2
     }
 
     pub(super) fn relist_slice(&mut self) {
@@ -98,7 +103,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         let slice = self.relist.sweep.next_slice(&snapshot);
         self.relist.n_listed += slice.len();
         let items = self.with_view(&snapshot, |view| {
-            let items = slice.iter().flat_map(|object| map_object(view, object));
+            let items = slice.iter().flat_map(|object| map_object(self.role, view, object));
             items.collect::<Vec<_>>()
         });
         for item in items {

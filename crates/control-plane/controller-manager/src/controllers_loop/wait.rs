@@ -8,9 +8,8 @@ use kontiki_replication::ReplicatedStore;
 
 use super::Loop;
 use super::api_requests::Body;
-use super::pipeline::Pipeline;
+use super::overload::Rollouts;
 use crate::Ended;
-use crate::queue::WorkQueue;
 
 /// The longest time between two steps of a busy loop. Waiting lets more writes share a log entry,
 /// which costs more than a write.
@@ -21,7 +20,7 @@ const MAX_SLEEP: Duration = Duration::from_secs(3600);
 impl<B: ReplicatedStore + Clone> Loop<B> {
     /// Returns when the next step is due.
     pub(super) async fn wait(&mut self) -> Option<Ended> {
-        let pause = self.pacer.delay(MAX_PAUSE);
+        let pause = self.load.pacer.lock().delay(MAX_PAUSE);
         if pause.is_zero() || self.has_backlog() {
             self.wait_for_change().await
         } else {
@@ -30,7 +29,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
     }
 
     pub(super) fn has_backlog(&self) -> bool {
-        self.pipelines.queues().any(WorkQueue::has_ready) || !self.relist.is_done()
+        self.pipeline.queue.has_ready() || !self.relist.is_done()
     }
 
     /// Lets changes accumulate, and only completes what is in flight.
@@ -39,7 +38,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         loop {
             tokio::select! {
                 biased;
-                outcome = self.pipelines.advance() => {
+                outcome = self.pipeline.advance() => {
                     if let Some(ended) = outcome.and_then(|it| self.handle_results(it)) {
                         return Some(ended);
                     }
@@ -52,23 +51,24 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
     }
 
     /// Sleeps until something changes, a deadline is reached, or a proposal finishes. Does not
-    /// sleep if the relist or a pipeline has work to do.
+    /// sleep if the relist or the pipeline has work to do.
     async fn wait_for_change(&mut self) -> Option<Ended> {
         let now = self.options.clock.monotonic();
         let resumes_at = Some(self.relist.resumes_at).filter(|at| *at > now);
-        let of_queues = self.pipelines.queues().filter_map(WorkQueue::next_due);
-        let due = of_queues.chain(resumes_at).chain(self.rollouts.next_due()).min();
+        let next_check = self.rollouts.as_ref().and_then(Rollouts::next_due);
+        let due =
+            [self.pipeline.queue.next_due(), resumes_at, next_check].into_iter().flatten().min();
         let sleep = tokio::time::sleep(due.map_or(MAX_SLEEP, |due| due.saturating_sub(now)));
-        let can_proceed =
-            self.can_relist(now) || self.pipelines.0.iter().any(Pipeline::can_proceed);
+        let can_proceed = self.can_relist(now) || self.pipeline.can_proceed();
         tokio::select! {
             biased;
             // These two branches come first. A busy pipeline is always ready, and would starve
             // them.
             Some((request, body)) = self.api_requests.next() => self.handle_response(request, body),
             () = self.events.settled() => {}
-            outcome = self.pipelines.advance() => return self.handle_results(outcome?),
+            outcome = self.pipeline.advance() => return self.handle_results(outcome?),
             () = self.feed.changed() => {}
+            Some(request) = self.barriers.next_request() => self.add_barrier(request),
             Ok(()) = self.options.verdicts.changed() => {}
             () = std::future::ready(()), if can_proceed => {}
             () = sleep => {}

@@ -219,7 +219,7 @@ mod tests {
             create(NODES, json!({"metadata": {"name": name}, "status": status}));
             let keys = with_view(&store.snapshot(), |view| {
                 let node = view.snapshot.find(NODES, "", &name).unwrap();
-                crate::map_object(&View { indexes: &indexes, ..*view }, &node)
+                crate::map_object(crate::Role::General, &View { indexes: &indexes, ..*view }, &node)
             });
             assert_eq!(
                 keys.iter().any(|(_, key)| &*key.name == "web"),

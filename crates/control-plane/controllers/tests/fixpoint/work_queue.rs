@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kontiki_controllers::{CONTROLLERS, View, WorkKey, map_object, map_update};
-use kontiki_state::Snapshot;
+use kontiki_controllers::{CONTROLLERS, Role, View, WorkKey};
+use kontiki_state::{Object, Snapshot};
 
 /// A controller and one of its keys.
 pub type WorkItem = (usize, WorkKey);
@@ -49,6 +49,19 @@ impl WorkQueue {
         items.extend(self.due.extract_if(.., is_due).map(|(item, _)| item));
         items
     }
+}
+
+fn map_object(view: &View<'_>, object: &Object) -> Vec<WorkItem> {
+    let keys_of = |role: Role| {
+        let keys = kontiki_controllers::map_object(role, view, object);
+        assert!(keys.is_empty() || !role.ignores(object), "{role:?} must not ignore {object:?}");
+        keys
+    };
+    Role::ALL.map(keys_of).concat()
+}
+
+fn map_update(view: &View<'_>, previous: &Object, object: &Object) -> Vec<WorkItem> {
+    Role::ALL.map(|role| kontiki_controllers::map_update(role, view, previous, object)).concat()
 }
 
 /// All keys of all controllers, as after a relist.

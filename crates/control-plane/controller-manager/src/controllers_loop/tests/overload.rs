@@ -1,7 +1,14 @@
 //! Tests of the controllers when they cannot keep up with their work.
 
+use std::convert::Infallible;
+
 use kontiki_base::resources::ENDPOINT_SLICES;
+use kontiki_base::status::Status;
+use kontiki_registry::{Admission, Attributes, LazyObject};
 use kontiki_scheme::kind::Subresource;
+use parking_lot::Mutex;
+use tokio::runtime::Builder;
+use tokio::sync::Notify;
 
 use super::*;
 
@@ -104,6 +111,69 @@ async fn endpoints_do_not_wait_for_rollouts() {
         assert_eq!(backend.ready_addresses(), ["10.0.0.1"]);
     })
     .await;
+}
+
+/// Admission that blocks its thread when a controller creates a pod, as a long reconcile would.
+struct BlockThread {
+    is_blocked: Notify,
+    /// The thread continues when the sender is dropped.
+    release: Mutex<std::sync::mpsc::Receiver<Infallible>>,
+}
+
+impl Admission for BlockThread {
+    fn handles(&self, write: &Attributes<'_>) -> bool {
+        if write.kind.resource() == PODS {
+            self.is_blocked.notify_one();
+            let Err(_) = self.release.lock().recv();
+        }
+        false
+    }
+
+    fn mutate<'a>(
+        &'a self,
+        _: &'a Attributes<'a>,
+        _: &'a mut LazyObject,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        unreachable!("no write is handled")
+    }
+
+    fn validate<'a>(
+        &'a self,
+        _: &'a Attributes<'a>,
+        _: Option<&'a mut LazyObject>,
+        _: &'a mut Vec<Op>,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        unreachable!("no write is handled")
+    }
+}
+
+#[tokio::test]
+async fn endpoints_do_not_wait_for_the_thread_of_the_other_controllers() {
+    let backend = LocalStore::default();
+    let (release, released) = std::sync::mpsc::channel();
+    let admission =
+        Arc::new(BlockThread { is_blocked: Notify::new(), release: Mutex::new(released) });
+    let options = Options {
+        admission: admission.clone(),
+        routing_runtime: Some(Handle::current()),
+        only: Some(&RUNNING),
+        ..options()
+    };
+    backend.create("namespaces", json!({"metadata": {"name": "blue"}})).await;
+    backend.create_deployment("blue", "web").await;
+    let general = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    general.spawn(run(fenced(backend.clone()), options, Duration::ZERO));
+    admission.is_blocked.notified().await;
+
+    let changes = Feed::start(&backend.store, std::slice::from_ref(ENDPOINT_SLICES));
+    let service = json!({"metadata": {"name": "web", "namespace": "blue"},
+        "spec": {"selector": {"app": "web"}, "ports": [{"port": 80}]}});
+    backend.create("services", service).await;
+    changes.changed().await;
+    assert_eq!(backend.objects(ENDPOINT_SLICES, "blue").len(), 1);
+    assert!(backend.objects(PODS, "blue").is_empty());
+    drop(release);
+    general.shutdown_background();
 }
 
 #[tokio::test(start_paused = true)]
