@@ -7,19 +7,13 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 pub mod lenient;
+pub mod partial;
+pub(crate) mod scanner;
+mod write;
+
+pub use write::{write_string, write_value};
 
 pub type Fields = Map<String, Value>;
-
-/// Appends a tree as compact JSON. This recurses, so the tree must come from a decoder or a step
-/// that limits its depth.
-pub fn write_value(out: &mut Vec<u8>, value: &Value) {
-    serde_json::to_writer(out, value).expect("writing JSON to memory cannot fail");
-}
-
-/// Appends a string with its quotes.
-pub fn write_string(out: &mut Vec<u8>, text: &str) {
-    serde_json::to_writer(out, text).expect("writing JSON to memory cannot fail");
-}
 
 /// Whether `key` is absent, null or an empty string.
 pub fn is_unset(fields: &Fields, key: &str) -> bool {

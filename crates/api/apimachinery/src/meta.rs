@@ -249,21 +249,26 @@ pub enum StatusMetadata {
 /// Resets `new` to `old`, except for the status and the metadata that `metadata` allows to change.
 pub fn prepare_status(new: &mut Value, old: &Value, metadata: StatusMetadata) {
     let is_sent = |field: &str| matches!(field, "metadata" | "status");
-    let fields = object_mut(new);
-    fields.retain(
+    let members = object_mut(new);
+    members.retain(
         |field, value| {
             if is_sent(field) { !value.is_null() } else { old.get(field).is_some() }
         },
     );
     for (field, value) in old.as_object().into_iter().flatten() {
         // Clients usually send the other fields unchanged, so they need not be copied.
-        if !is_sent(field) && fields.get(field) != Some(value) {
-            fields.insert(field.clone(), value.clone());
+        if !is_sent(field) && members.get(field) != Some(value) {
+            members.insert(field.clone(), value.clone());
         }
     }
     match metadata {
         StatusMetadata::Unchanged => {
-            let kept = old.get("metadata").and_then(Value::as_object).cloned().unwrap_or_default();
+            // The old managed fields are large, and are not copied if the sent ones replace them.
+            let has_entries = Meta::new(new).get("managedFields").is_some_and(Value::is_array);
+            let kept = fields(&old["metadata"])
+                .filter(|(name, _)| !has_entries || *name != "managedFields")
+                .map(|(name, value)| (name.clone(), value.clone()))
+                .collect();
             let sent = std::mem::replace(metadata_mut(new), kept);
             take_preconditions(metadata_mut(new), sent);
         }

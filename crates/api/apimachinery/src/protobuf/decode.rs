@@ -94,7 +94,8 @@ impl Decoder {
             Content::Message(message) => {
                 let bytes = raw.bytes(field.name)?;
                 self.count()?;
-                if let Value::Object(fields) = field_mut(into, field.name, || Map::new().into()) {
+                let value = into.entry(field.name).or_insert_with(|| Map::new().into());
+                if let Value::Object(fields) = value {
                     self.message(message, bytes, descend(depth)?, fields)?;
                 }
                 return Ok(());
@@ -199,7 +200,8 @@ impl Decoder {
     }
 }
 
-/// The value of a field, which is created at its first occurrence.
+/// The value of a repeated field, which is created at its first occurrence. Unlike `Map::entry`,
+/// this does not allocate the name each time.
 fn field_mut<'a>(
     into: &'a mut Map<String, Value>,
     name: &str,

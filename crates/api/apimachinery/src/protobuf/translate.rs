@@ -2,7 +2,7 @@
 //!
 //! The result is the same as that of `encode`, byte for byte. The translator declines input for
 //! which this guarantee would take extra work: anything that `encode` rejects, duplicate members,
-//! unsorted maps, and the spellings that `scanner` does not read. Stored objects have none of
+//! unsorted maps, and the spellings that `Scanner` does not read. Stored objects have none of
 //! these. For declined input, the caller parses a tree and calls `encode`, which is also the only
 //! source of error messages.
 //!
@@ -11,7 +11,6 @@
 //! ends. For pods, recently translated values are copied from a cache (`recent`).
 
 mod recent;
-mod scanner;
 
 use std::cell::RefCell;
 
@@ -19,11 +18,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use self::recent::RecentValues;
-use self::scanner::Scanner;
 use super::field_index::MAX_FIELDS;
 use super::table::{Content, Field, Label, Message};
 use super::wire::Writer as _;
 use super::{Encoder, LIST_ITEMS, RAW, encode, special, timestamp, write_tail};
+use crate::json::scanner::{Declined, Scanner, Text};
 
 /// Room for an envelope with the longest names of a type.
 const ENVELOPE_BYTES: usize = 128;
@@ -33,10 +32,6 @@ thread_local! {
     /// own.
     static RECENT: RefCell<RecentValues> = RefCell::default();
 }
-
-/// The input has to be encoded from a tree.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Declined;
 
 /// Like [`encode`](super::encode()), but faster, for compact JSON such as a stored object. Returns
 /// `None` if the JSON is invalid or unusual; the caller then has to parse it and encode the tree.
@@ -195,7 +190,7 @@ impl Translator<'_> {
                 while has_more {
                     let key = self.scanner.sorted_key(&mut previous)?;
                     out.try_delimited(field.number, |out| {
-                        key.write(1, out);
+                        write_text(key, 1, out);
                         self.value(field, 2, out)
                     })?;
                     has_more = self.scanner.advance(b'}')?;
@@ -213,7 +208,7 @@ impl Translator<'_> {
     ) -> Result<(), Declined> {
         let scanner = &mut self.scanner;
         match (&field.content, scanner.peek()?) {
-            (Content::String, b'"') => scanner.string()?.write(number, out),
+            (Content::String, b'"') => write_text(scanner.string()?, number, out),
             (Content::Message(inner), b'{') => {
                 out.try_delimited(number, |out| self.message(inner, out))?;
             }
@@ -235,14 +230,14 @@ impl Translator<'_> {
             }
             (Content::Quantity, b'"') => {
                 let text = scanner.string()?;
-                out.delimited(number, |out| text.write(1, out));
+                out.delimited(number, |out| write_text(text, 1, out));
             }
             (Content::IntOrString, b'"') => {
                 let text = scanner.string()?;
                 out.delimited(number, |out| {
                     out.varint(1, special::STRING);
                     out.varint(2, 0);
-                    text.write(3, out);
+                    write_text(text, 3, out);
                 });
             }
             (Content::IntOrString, b'-' | b'0'..=b'9') => {
@@ -269,6 +264,15 @@ impl Translator<'_> {
             }
         }
         Ok(())
+    }
+}
+
+/// Appends a string as field `number`.
+#[inline]
+fn write_text(text: Text<'_>, number: u32, out: &mut Vec<u8>) {
+    match text.plain() {
+        Ok(plain) => out.bytes(number, plain.as_bytes()),
+        Err(Declined) => out.delimited(number, |out| text.write_unescaped(out)),
     }
 }
 

@@ -40,7 +40,12 @@ impl<'a> Raw<'a> {
 
     /// A string. Invalid UTF-8 is replaced, as in upstream's JSON.
     pub fn text(self, field: &str) -> Result<String, Error> {
-        Ok(String::from_utf8_lossy(self.bytes(field)?).into_owned())
+        let bytes = self.bytes(field)?;
+        // The strict conversion is several times faster than the lossy one.
+        Ok(match str::from_utf8(bytes) {
+            Ok(text) => text.to_owned(),
+            Err(_) => String::from_utf8_lossy(bytes).into_owned(),
+        })
     }
 
     /// An integer or a boolean.

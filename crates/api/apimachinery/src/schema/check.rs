@@ -339,7 +339,8 @@ fn time(value: &mut Value, n_digits: usize) -> Result<(), Error> {
 
 /// Go's decoder skips line breaks in base64.
 fn bytes(text: &mut String) -> Result<(), Error> {
-    if text.contains(['\n', '\r']) {
+    // Each search for a single character reads whole words, unlike one search for both.
+    if text.contains('\n') || text.contains('\r') {
         text.retain(|c| c != '\n' && c != '\r');
     }
     let error = match STANDARD.decode(text.as_bytes()) {

@@ -261,7 +261,7 @@ impl<'a> Scanner<'a> {
 }
 
 /// The number of bytes before the quote that closes a string. `text` begins after the opening one.
-fn string_len(text: &[u8]) -> Option<usize> {
+pub(super) fn string_len(text: &[u8]) -> Option<usize> {
     let mut pos = 0;
     loop {
         pos += memchr::memchr2(b'"', b'\\', text.get(pos..)?)?;

@@ -3,6 +3,8 @@
 
 use std::ops::Range;
 
+use super::members::string_len;
+
 /// Where the members of the top-level `metadata` begin.
 pub(crate) fn metadata_offset(json: &[u8]) -> Option<usize> {
     const NEEDLE: &[u8] = b"\"metadata\":{";
@@ -53,16 +55,7 @@ pub fn find_member(json: &[u8], from: usize, needle: &[u8]) -> Option<usize> {
 
 /// Index of the quote that closes the string opened at `start`.
 fn string_end(json: &[u8], start: usize) -> Option<usize> {
-    let mut pos = start + 1;
-    while pos < json.len() {
-        match json[pos] {
-            b'\\' => pos += 1,
-            b'"' => return Some(pos),
-            _ => {}
-        }
-        pos += 1;
-    }
-    None
+    Some(start + 1 + string_len(&json[start + 1..])?)
 }
 
 #[cfg(test)]

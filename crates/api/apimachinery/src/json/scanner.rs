@@ -2,18 +2,19 @@
 //!
 //! Other spellings are declined, even valid ones: white space, needless escapes, and numbers that
 //! would be printed differently. So accepted text is identical to its serialized tree, and can be
-//! copied wherever `encode` would serialize a value.
+//! copied wherever a value would be serialized.
 
 use kontiki_base::limits::NESTING_DEPTH;
 use serde_json::Value;
 
-use super::Declined;
-use crate::protobuf::wire::Writer as _;
-
 /// `serde_json` does not parse an object that starts with this key as an object.
 const RESERVED_KEY: &str = "$serde_json::private::RawValue";
 
-pub(super) struct Scanner<'a> {
+/// The input has to be parsed as a tree.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Declined;
+
+pub(crate) struct Scanner<'a> {
     json: &'a str,
     position: usize,
     depth: usize,
@@ -31,6 +32,11 @@ impl<'a> Scanner<'a> {
 
     pub fn is_at_end(&self) -> bool {
         self.position == self.json.len()
+    }
+
+    /// The number of bytes that have been read.
+    pub fn position(&self) -> usize {
+        self.position
     }
 
     /// The input that has not been read yet.
@@ -149,6 +155,26 @@ impl<'a> Scanner<'a> {
         Ok(&self.json[start..self.position])
     }
 
+    /// Returns the text of a member's value or of an item. Unlike `canonical`, this only finds the
+    /// end of the value, and does not check what it contains.
+    pub fn unchecked(&mut self) -> Result<&'a str, Declined> {
+        let start = self.position;
+        let mut depth = 0_usize;
+        loop {
+            match self.peek()? {
+                b'"' => {
+                    self.string()?;
+                    continue;
+                }
+                b',' | b'}' | b']' if depth == 0 => return Ok(&self.json[start..self.position]),
+                b'{' | b'[' => depth += 1,
+                b'}' | b']' => depth -= 1,
+                _ => {}
+            }
+            self.position += 1;
+        }
+    }
+
     fn skip(&mut self) -> Result<(), Declined> {
         match self.peek()? {
             b'{' => {
@@ -186,7 +212,7 @@ impl<'a> Scanner<'a> {
 
 /// The content of a JSON string.
 #[derive(Clone, Copy)]
-pub(super) struct Text<'a> {
+pub(crate) struct Text<'a> {
     /// The text between the quotes, with its escapes.
     pub raw: &'a str,
     is_escaped: bool,
@@ -198,48 +224,57 @@ impl<'a> Text<'a> {
         (!self.is_escaped).then_some(self.raw).ok_or(Declined)
     }
 
-    /// Appends the string as field `number`.
-    #[inline]
-    pub fn write(self, number: u32, out: &mut Vec<u8>) {
+    /// Appends the string without its escapes.
+    pub fn write_unescaped(self, out: &mut Vec<u8>) {
         let mut rest = self.raw.as_bytes();
-        if !self.is_escaped {
-            return out.bytes(number, rest);
+        loop {
+            let (plain, tail) = rest.split_at(unescaped_prefix(rest));
+            out.extend_from_slice(plain);
+            let Some((byte, length)) = unescape(tail) else {
+                break;
+            };
+            out.push(byte);
+            rest = &tail[length..];
         }
-        out.delimited(number, |out| {
-            loop {
-                let (plain, tail) = rest.split_at(unescaped_prefix(rest));
-                out.extend_from_slice(plain);
-                let Some((byte, length)) = unescape(tail) else {
-                    break;
-                };
-                out.push(byte);
-                rest = &tail[length..];
-            }
-        });
     }
 
     #[inline]
     fn precedes(self, other: Self) -> bool {
-        if self.is_escaped || other.is_escaped {
-            self.unescaped().lt(other.unescaped())
-        } else {
-            self.raw < other.raw
+        if !self.is_escaped && !other.is_escaped {
+            return self.raw < other.raw;
         }
+        // The keys of list items in managed fields have escapes, and long common beginnings.
+        let own = self.raw.as_bytes();
+        let other = other.raw.as_bytes();
+        let n_common = own.iter().zip(other).take_while(|(a, b)| a == b).count();
+        let start = if may_end_within_escape(&own[..n_common]) { 0 } else { n_common };
+        unescaped(&own[start..]).lt(unescaped(&other[start..]))
     }
+}
 
-    fn unescaped(self) -> impl Iterator<Item = u8> {
-        let mut rest = self.raw.as_bytes();
-        std::iter::from_fn(move || {
-            let (byte, length) = unescape(rest).or_else(|| Some((*rest.first()?, 1)))?;
-            rest = &rest[length..];
-            Some(byte)
-        })
-    }
+/// Whether `text` may end in the middle of an escape, the longest of which is `\u00XX`.
+fn may_end_within_escape(text: &[u8]) -> bool {
+    matches!(
+        text,
+        [.., b'\\']
+            | [.., b'\\', b'u']
+            | [.., b'\\', b'u', _]
+            | [.., b'\\', b'u', _, _]
+            | [.., b'\\', b'u', _, _, _]
+    )
+}
+
+fn unescaped(mut rest: &[u8]) -> impl Iterator<Item = u8> {
+    std::iter::from_fn(move || {
+        let (byte, length) = unescape(rest).or_else(|| Some((*rest.first()?, 1)))?;
+        rest = &rest[length..];
+        Some(byte)
+    })
 }
 
 /// The number of bytes before the first quote, backslash or control character.
 #[inline]
-fn unescaped_prefix(bytes: &[u8]) -> usize {
+pub(super) fn unescaped_prefix(bytes: &[u8]) -> usize {
     const fn repeated(byte: u8) -> u64 {
         u64::from_le_bytes([byte; 8])
     }
@@ -299,4 +334,26 @@ fn is_canonical_number(text: &str) -> bool {
         || serde_json::from_str::<Value>(text)
             .and_then(|number| serde_json::to_string(&number))
             .is_ok_and(|printed| printed == text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_are_ordered_like_their_unescaped_text() {
+        let pieces = ["", "\u{1}", "\u{b}", "\u{1f}", "\n", "\t", "\"", "#", "\\", "u", "é"];
+        let keys: Vec<(String, String)> = pieces
+            .iter()
+            .flat_map(|first| pieces.map(|second| format!("{first}{second}")))
+            .map(|key| (serde_json::to_string(&key).unwrap(), key))
+            .collect();
+        for (json, key) in &keys {
+            for (other_json, other_key) in &keys {
+                let text = Scanner::new(json).string().unwrap();
+                let other = Scanner::new(other_json).string().unwrap();
+                assert_eq!(text.precedes(other), key < other_key, "{json} and {other_json}");
+            }
+        }
+    }
 }
