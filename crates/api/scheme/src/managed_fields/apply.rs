@@ -39,11 +39,15 @@ impl FieldManager<'_> {
         if managers.is_empty() && live.is_some() {
             managers = self.before_first_apply(&live_tree)?;
         }
-        let outcome = match self.apply_once(&live_tree, config, managers.clone(), force)? {
-            Err(conflicts) if self.is_allowed_by_last_applied(&live_tree, &conflicts) => {
+        // Only a conflict with client-side apply leads to a second attempt.
+        let retry = self.last_applied(&live_tree).map(|text| (text, managers.clone()));
+        let outcome = match (self.apply_once(&live_tree, config, managers, force)?, retry) {
+            (Err(conflicts), Some((last_applied, managers)))
+                if self.is_allowed_by_last_applied(last_applied, &live_tree, &conflicts) =>
+            {
                 self.apply_once(&live_tree, config, managers, true)?
             }
-            outcome => outcome,
+            (outcome, _) => outcome,
         };
         let (mut new, managers) = outcome.map_err(|conflicts| conflict::to_status(&conflicts))?;
         self.sync_last_applied(&mut new, config);
@@ -67,19 +71,20 @@ impl FieldManager<'_> {
         mut managers: Managers,
         force: bool,
     ) -> Result<Result<(Value, Managers), Conflicts>, Status> {
-        let merged = merge(self.kind.schema().shape(), live, config)?;
+        let mut new = merge(self.kind.schema().shape(), live, config)?;
         let set = walk::field_set(self.kind.schema().shape(), config).subtract_below(&self.reset());
         let key = self.key(true);
         let last = managers.insert(key.clone(), self.managed(set));
-        let mut new = match &last {
-            Some(last) if !last.fields.is_empty() => self.prune(merged, &managers, last),
-            _ => merged,
-        };
-        if self.kind.definition().is_some() && last.is_some() {
-            // The configuration is merged again, because pruning drops a field that has lost all
-            // its children, even if the field is now applied as null or empty. In a custom object,
-            // null and empty differ from an absent field.
-            new = merge(self.kind.schema().shape(), &new, config)?;
+        if let Some(last) = &last
+            && self.needs_pruning(&new, &managers, &managers[&key].fields, last)
+        {
+            new = self.prune(new, &managers, last);
+            if self.kind.definition().is_some() {
+                // The configuration is merged again, because pruning drops a field that has lost
+                // all its children, even if the field is now applied as null or empty. In a custom
+                // object, null and empty differ from an absent field.
+                new = merge(self.kind.schema().shape(), &new, config)?;
+            }
         }
         let is_spelled_as_stored = *live == new;
         // An applied zero value has reset its field by now. It stays owned, but is dropped like any
@@ -138,13 +143,17 @@ impl FieldManager<'_> {
         Ok(Ok((new, managers)))
     }
 
+    /// The configuration of the last client-side apply, if the manager is `kubectl`.
+    fn last_applied<'v>(&self, live: &'v Value) -> Option<&'v str> {
+        if self.manager != "kubectl" {
+            return None;
+        }
+        live["metadata"]["annotations"][LAST_APPLIED].as_str()
+    }
+
     /// Whether `kubectl apply --server-side` only conflicts with fields that client-side apply has
-    /// set, which is allowed.
-    fn is_allowed_by_last_applied(&self, live: &Value, conflicts: &Conflicts) -> bool {
-        let last = &live["metadata"]["annotations"][LAST_APPLIED];
-        let (true, Some(text)) = (self.manager == "kubectl", last.as_str()) else {
-            return false;
-        };
+    /// set, which is allowed. `text` is the result of `last_applied`.
+    fn is_allowed_by_last_applied(&self, text: &str, live: &Value, conflicts: &Conflicts) -> bool {
         let Ok(mut last) = serde_json::from_str::<Value>(text) else {
             return false;
         };

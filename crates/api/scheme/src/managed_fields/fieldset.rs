@@ -274,20 +274,30 @@ impl FieldSet {
     }
 
     /// Like `difference`, but a member of `other` also removes everything below it.
-    pub(crate) fn subtract_below(&self, other: &Self) -> Self {
-        let mut out = Self::default();
-        for (element, node) in &self.children {
-            let kept = match other.children.get(element) {
-                Some(other_node) if other_node.member => continue,
-                Some(other_node) => Node {
-                    member: node.member,
-                    below: node.below.subtract_below(&other_node.below),
-                },
-                None => node.clone(),
-            };
-            out.put(element.clone(), kept);
+    pub(crate) fn subtract_below(mut self, other: &Self) -> Self {
+        for (element, other_node) in &other.children {
+            if let Some((element, node)) = self.children.remove_entry(element)
+                && !other_node.member
+            {
+                let below = node.below.subtract_below(&other_node.below);
+                self.put(element, Node { member: node.member, below });
+            }
         }
-        out
+        self
+    }
+
+    /// Whether `other` has all paths of this set.
+    pub(crate) fn is_subset(&self, other: &Self) -> bool {
+        self.children.iter().all(|(element, node)| {
+            other.children.get(element).is_some_and(|other_node| {
+                (!node.member || other_node.member) && node.below.is_subset(&other_node.below)
+            })
+        })
+    }
+
+    /// The first elements of the paths, each with its node.
+    pub(crate) fn children(&self) -> impl Iterator<Item = (&Element, &Node)> {
+        self.children.iter()
     }
 
     /// Whether any path of this set is in a `fieldsV1` tree, without decoding the tree.
@@ -430,7 +440,9 @@ mod tests {
         assert!(a.difference(&a).is_empty());
         let whole = set(json!({"f:a": {}}));
         assert_eq!(a.difference(&whole), set(json!({"f:a": {"f:b": {}, "f:c": {}}})));
-        assert!(a.subtract_below(&whole).is_empty());
+        assert!(a.clone().subtract_below(&whole).is_empty());
+        assert_eq!(a.clone().subtract_below(&b), a.difference(&b));
+        assert!(whole.is_subset(&a) && !whole.is_subset(&b) && !a.is_subset(&whole));
         assert!(a.contains(&[Element::field("a"), Element::field("b")]));
         assert!(!b.contains(&[Element::field("a")]));
     }

@@ -19,7 +19,7 @@ fn merge_at(
     live: Option<&Value>,
     config: Option<&Value>,
 ) -> Result<Option<Value>, Status> {
-    if is_leaf(shape, live, config) {
+    if live.is_none() || config.is_none() || live == config || is_leaf(shape, live, config) {
         return Ok(config.or(live).cloned());
     }
     let is_list = [live, config].iter().any(|side| matches!(side, Some(Value::Array(_))));
@@ -42,14 +42,14 @@ fn merge_at(
 /// The state of one list merge, after upstream's `visitListItems`.
 struct ListMerge<'a> {
     shape: Shape<'a>,
-    live: Vec<(Element, &'a Value)>,
-    config: Vec<(Element, &'a Value)>,
+    live: Vec<(&'a Element, &'a Value)>,
+    config: Vec<(&'a Element, &'a Value)>,
     /// Live items by key; `None` for a duplicate key, because such items are not merged.
-    live_by_key: BTreeMap<Element, Option<&'a Value>>,
-    config_keys: BTreeSet<Element>,
+    live_by_key: BTreeMap<&'a Element, Option<&'a Value>>,
+    config_keys: BTreeSet<&'a Element>,
     /// The unprocessed keys that both lists have, in the order of the configuration.
-    shared: VecDeque<Element>,
-    merged: BTreeSet<Element>,
+    shared: VecDeque<&'a Element>,
+    merged: BTreeSet<&'a Element>,
     out: Vec<Value>,
 }
 
@@ -61,20 +61,17 @@ fn merge_items(
     let keyed = |items: &'_ [Value]| -> Vec<Element> {
         items.iter().map(|item| shape.element(item)).collect()
     };
-    let live: Vec<_> = keyed(live).into_iter().zip(live).collect();
-    let config: Vec<_> = keyed(config).into_iter().zip(config).collect();
+    let live_elements = keyed(live);
+    let config_elements = keyed(config);
+    let live: Vec<_> = live_elements.iter().zip(live).collect();
+    let config: Vec<_> = config_elements.iter().zip(config).collect();
     let mut live_by_key = BTreeMap::new();
-    for (key, item) in &live {
+    for &(key, item) in &live {
         let is_duplicate = live_by_key.contains_key(key);
-        live_by_key.insert(key.clone(), (!is_duplicate).then_some(*item));
+        live_by_key.insert(key, (!is_duplicate).then_some(item));
     }
-    let config_keys: BTreeSet<Element> = config.iter().map(|(key, _)| key.clone()).collect();
-    let shared = config
-        .iter()
-        .map(|(key, _)| key)
-        .filter(|key| live_by_key.contains_key(*key))
-        .cloned()
-        .collect();
+    let config_keys = config_elements.iter().collect();
+    let shared = config_elements.iter().filter(|key| live_by_key.contains_key(*key)).collect();
     let merged = BTreeSet::new();
     let out = Vec::new();
     ListMerge { shape, live, config, live_by_key, config_keys, shared, merged, out }.run()
@@ -119,8 +116,8 @@ impl ListMerge<'_> {
     }
 
     fn take_config(&mut self, index: usize) -> Result<(), Status> {
-        let (key, item) = self.config[index].clone();
-        let live = self.live_by_key.get(&key).copied().flatten();
+        let (key, item) = self.config[index];
+        let live = self.live_by_key.get(key).copied().flatten();
         let merged = merge_at(self.shape.item(), live, Some(item))?;
         self.out.extend(merged);
         if self.shared.front() == Some(&key) {

@@ -7,13 +7,36 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::fieldset::FieldSet;
+use super::fieldset::{FieldSet, Node};
 use super::managed::{Managed, Managers};
+use super::shape::Shape;
 use super::walk;
 use super::writer::FieldManager;
 use crate::kind::Kind;
 
 impl FieldManager<'_> {
+    /// Whether [`Self::prune`] may change the merged object. It is most of the work of an apply,
+    /// although appliers seldom drop a field. `applied` are the fields of the new configuration.
+    pub(crate) fn needs_pruning(
+        &self,
+        merged: &Value,
+        managers: &Managers,
+        applied: &FieldSet,
+        last: &Managed,
+    ) -> bool {
+        if last.fields.is_empty() {
+            return false;
+        }
+        let is_current = |version: &str| version == self.kind.api_version();
+        let needs_no_conversion = merged["apiVersion"].as_str().is_none_or(is_current)
+            && is_current(&last.api_version)
+            && managers.values().all(|managed| is_current(&managed.api_version));
+        let keeps_all = needs_no_conversion
+            && last.fields.is_subset(applied)
+            && ends_at_leaves(self.kind.schema().shape(), merged, applied);
+        !keeps_all
+    }
+
     /// Removes fields from the merged object that the applier no longer applies. `managers`
     /// contains the new configuration, `last` the previous one.
     pub(crate) fn prune(&self, merged: Value, managers: &Managers, last: &Managed) -> Value {
@@ -61,6 +84,29 @@ impl FieldManager<'_> {
     }
 }
 
+/// Whether each of the longest paths in `set` leads to a leaf of `value`. That is not so for a
+/// field that is applied as empty but has content, such as defaults. Pruning removes such a field
+/// if nobody owns its content.
+fn ends_at_leaves(shape: Shape<'_>, value: &Value, set: &FieldSet) -> bool {
+    let check = |shape: Shape<'_>, child: &Value, node: &Node| {
+        if node.below.is_empty() {
+            walk::is_leaf(shape, None, Some(child))
+        } else {
+            ends_at_leaves(shape, child, &node.below)
+        }
+    };
+    match value {
+        Value::Object(fields) => set.children().all(|(element, node)| {
+            let field = element.field_name().and_then(|name| fields.get_key_value(name));
+            field.is_some_and(|(name, child)| check(shape.field(name), child, node))
+        }),
+        Value::Array(items) => items.iter().all(|item| {
+            set.get(&shape.element(item)).is_none_or(|node| check(shape.item(), item, node))
+        }),
+        _ => false,
+    }
+}
+
 /// Operations on objects and field sets in one API version.
 struct VersionView<'w> {
     writer: &'w FieldManager<'w>,
@@ -89,3 +135,6 @@ impl VersionView<'_> {
         walk::remove(self.kind.schema().shape(), object, set).unwrap_or_else(|| json!({}))
     }
 }
+
+#[cfg(test)]
+mod tests;

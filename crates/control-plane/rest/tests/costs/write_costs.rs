@@ -223,6 +223,30 @@ fn pods_with_long_lists_are_linear() {
 }
 
 #[test]
+fn apply_that_drops_no_field_allocates_less_than_two_creates() {
+    const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
+    let deployment = |name: &str, build: &str| {
+        let variable = |idx| json!({"name": format!("V{idx}"), "value": "v"});
+        let container = json!({"name": "c", "image": "i", "env": many(500, variable)});
+        let labels = json!({"app": "a"});
+        json!({"metadata": {"name": name, "labels": {"build": build}}, "spec": {
+            "selector": {"matchLabels": labels},
+            "template": {"metadata": {"labels": labels}, "spec": {"containers": [container]}},
+        }})
+    };
+    let server = Server::new();
+    let apply = |name: &str, build: &str| {
+        let path = format!("{DEPLOYMENTS}/{name}?fieldManager=m");
+        server.patch(&path, APPLY, &deployment(name, build))
+    };
+    // The first request compiles the schema.
+    apply("first", "1").expect(201, "");
+    let created = apply("a", "1").expect(201, "").allocated.count_total;
+    let changed = apply("a", "2").expect(200, "").allocated.count_total;
+    assert!(changed < 2 * created, "{created} allocations, then {changed}");
+}
+
+#[test]
 fn oversized_defaults_are_rejected_before_they_are_built() {
     let field = json!({"type": "string", "default": "x".repeat(10_000)});
     let server = Server::with_things(list_of(field));
