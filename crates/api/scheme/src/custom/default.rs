@@ -73,19 +73,24 @@ pub(crate) fn measure(
 fn fill(schema: &Structural, value: &mut Value) {
     match value {
         Value::Object(fields) => {
-            fields.retain(|name, value| {
-                if let Some(default) = entry_default(schema, value) {
-                    *value = default.clone();
-                }
-                !value.is_null() || allows_null(schema.field(name))
-            });
+            // Most objects have no null, and looking for one is much cheaper than `retain`.
+            if fields.values().any(Value::is_null) {
+                fields.retain(|name, value| {
+                    if let Some(default) = entry_default(schema, value) {
+                        *value = default.clone();
+                    }
+                    !value.is_null() || allows_null(schema.field(name))
+                });
+            }
             for (name, _, default) in defaulted(schema) {
                 if !fields.contains_key(name) {
                     fields.insert(name.to_owned(), default.clone());
                 }
             }
             for (name, value) in fields.iter_mut() {
-                if let Some(child) = schema.field(name) {
+                if (value.is_object() || value.is_array())
+                    && let Some(child) = schema.field(name)
+                {
                     fill(child, value);
                 }
             }

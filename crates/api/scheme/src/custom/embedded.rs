@@ -43,7 +43,7 @@ pub(crate) fn check_metadata(kind: &str, object: &mut Value) -> Result<Vec<Strin
 
 /// Checks and prunes the metadata of embedded resources, and returns the paths of unknown fields.
 pub(crate) fn check(schema: &Structural, object: &mut Value) -> Result<Vec<String>, Error> {
-    if !schema.any(&|schema| schema.is_embedded) {
+    if !schema.has_embedded {
         return Ok(Vec::new());
     }
     let mut unknown = Vec::new();
@@ -69,6 +69,9 @@ fn walk(
     path: &Path<'_>,
     visit: &mut impl FnMut(&mut Value, &Path<'_>) -> Result<(), Error>,
 ) -> Result<(), Error> {
+    if !schema.has_embedded {
+        return Ok(());
+    }
     if schema.is_embedded && value.is_object() {
         visit(value, path)?;
     }
@@ -95,7 +98,7 @@ fn walk(
 
 /// Validates `apiVersion`, `kind` and the metadata of embedded resources.
 pub fn validate(schema: &Structural, object: &Value) -> Vec<FieldError> {
-    if !schema.any(&|schema| schema.is_embedded) {
+    if !schema.has_embedded {
         return Vec::new();
     }
     let mut errors = Vec::new();

@@ -20,6 +20,9 @@ pub fn validate(schema: &Structural, value: &Value) -> Vec<FieldError> {
 }
 
 fn walk(path: &Path<'_>, schema: &Structural, value: &Value, errors: &mut Vec<FieldError>) {
+    if !schema.has_unique_items {
+        return;
+    }
     match value {
         Value::Object(fields) => {
             for (name, value) in fields {

@@ -19,7 +19,9 @@ pub(super) fn report(
         }
         Value::Object(fields) => {
             for (name, value) in fields {
-                if let Some(child) = schema.field(name) {
+                if matches!(value, Value::Null | Value::Object(_) | Value::Array(_))
+                    && let Some(child) = schema.field(name)
+                {
                     report(&path.child(name), child, value, errors);
                 }
             }

@@ -2,6 +2,8 @@
 //!
 //! Not here: `apiVersion`, `kind` and `metadata` of a resource, which have a schema of their own.
 
+use std::fmt::Write as _;
+
 use serde_json::Value;
 
 use super::structural::{META_FIELDS, Structural};
@@ -48,6 +50,14 @@ impl Pruner {
         walked
     }
 
+    fn descend_to_item(&mut self, index: usize, walk: impl FnOnce(&mut Self)) {
+        let len = self.path.len();
+        // Writing to a string does not fail.
+        let _ = write!(self.path, "[{index}]");
+        walk(self);
+        self.path.truncate(len);
+    }
+
     fn report(&mut self, name: &str) {
         if self.removed.len() < MAX_REPORTED {
             let mut path = self.descend(name, |this| this.path.clone());
@@ -78,6 +88,7 @@ impl Pruner {
                         child.is_some() || schema.is_some_and(|schema| schema.additional.is_some());
                     match (is_known, keeps_all) {
                         (true, _) if child.is_none() && keeps_all => {}
+                        (true, _) if !value.is_object() && !value.is_array() => {}
                         (true, _) => {
                             let is_resource = child.is_some_and(|child| child.is_embedded);
                             self.descend(name, |this| this.prune(child, value, is_resource, false));
@@ -104,7 +115,7 @@ impl Pruner {
                 }
                 let is_resource = child.is_some_and(|child| child.is_embedded);
                 for (idx, item) in items.iter_mut().enumerate() {
-                    self.descend(&format!("[{idx}]"), |this| {
+                    self.descend_to_item(idx, |this| {
                         this.prune(child, item, is_resource, keeps_all);
                     });
                 }

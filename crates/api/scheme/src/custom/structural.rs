@@ -27,6 +27,10 @@ pub struct Structural {
     pub(crate) defaulted: Vec<Box<str>>,
     /// Whether this schema or one below it has a default.
     pub(crate) has_defaults: bool,
+    /// Whether this schema or one below it is an embedded resource.
+    pub(crate) has_embedded: bool,
+    /// Whether this schema or one below it is a set or a keyed list.
+    pub(crate) has_unique_items: bool,
     pub(crate) additional: Option<Additional>,
     pub(crate) items: Option<Box<Structural>>,
     pub(crate) preserves_unknown: bool,
@@ -114,6 +118,8 @@ impl Structural {
                 .collect(),
             defaulted: Vec::new(),
             has_defaults: false,
+            has_embedded: false,
+            has_unique_items: false,
             additional,
             items: items.is_object().then(|| Box::new(Self::from_json(items))),
             preserves_unknown: flag("x-kubernetes-preserve-unknown-fields"),
@@ -127,21 +133,25 @@ impl Structural {
                 .filter(|rules| rules.as_array().is_some_and(|rules| !rules.is_empty()))
                 .map(|rules| Box::new(rules.clone())),
         };
-        structural.index_defaults();
+        structural.summarize();
         structural
     }
 
-    fn index_defaults(&mut self) {
+    /// Records what the schema contains, so that the steps of a write can skip parts of an object.
+    fn summarize(&mut self) {
         self.defaulted = (self.properties.iter())
             .filter(|(_, child)| child.default.is_some())
             .map(|(name, _)| name.clone())
             .collect();
-        let has_defaults = self.default.is_some()
-            || (self.properties.values())
-                .chain(self.additional_schema())
-                .chain(self.items.as_deref())
-                .any(|child| child.has_defaults);
-        self.has_defaults = has_defaults;
+        self.has_defaults = self.default.is_some() || self.children().any(|it| it.has_defaults);
+        self.has_embedded = self.is_embedded || self.children().any(|it| it.has_embedded);
+        self.has_unique_items =
+            self.list.is_some() || self.children().any(|it| it.has_unique_items);
+    }
+
+    /// The schemas of the properties, of the entries of a map and of the items of a list.
+    fn children(&self) -> impl Iterator<Item = &Self> {
+        self.properties.values().chain(self.additional_schema()).chain(self.items.as_deref())
     }
 
     /// Only parses the type and the constraints of the value itself, for callers that don't need
@@ -180,10 +190,7 @@ impl Structural {
 
     /// Whether `has` is true for this schema or any schema nested in it.
     pub(crate) fn any(&self, has: &impl Fn(&Self) -> bool) -> bool {
-        has(self)
-            || self.properties.values().any(|child| child.any(has))
-            || self.additional_schema().is_some_and(|child| child.any(has))
-            || self.items.as_ref().is_some_and(|child| child.any(has))
+        has(self) || self.children().any(|child| child.any(has))
     }
 }
 
