@@ -4,6 +4,8 @@
 mod custom_managed_fields;
 mod deletion;
 mod managed_fields;
+mod random_objects;
 mod tables;
 mod typed_decoding;
 mod upstream_answers;
+mod validated_fields;

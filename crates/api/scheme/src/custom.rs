@@ -15,6 +15,7 @@ use std::sync::Arc;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::Path;
 use kontiki_apimachinery::json::lenient::fields;
+use kontiki_apimachinery::json::partial::Selection;
 use kontiki_apimachinery::meta;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::schema;
@@ -82,6 +83,8 @@ pub struct Version {
     /// The warning for clients if the version is deprecated.
     pub(crate) deprecation: Option<String>,
     columns: Vec<PrinterColumn>,
+    /// The parts of an object that the columns read.
+    pub(crate) row_selection: Selection,
     scale: Option<ScalePaths>,
 }
 
@@ -193,9 +196,10 @@ impl CustomKind {
             found.retain(|error| !stored.contains(error));
         }
         errors.extend(found);
+        let duplicates = lists::validate(&schema.structural, new);
         let had_no_duplicates = |old: &Value| lists::validate(&schema.structural, old).is_empty();
-        if old.is_none_or(had_no_duplicates) {
-            errors.extend(lists::validate(&schema.structural, new));
+        if !duplicates.is_empty() && old.is_none_or(had_no_duplicates) {
+            errors.extend(duplicates);
         }
         if schema.rules().is_empty() {
             return errors;
@@ -218,6 +222,16 @@ impl CustomKind {
 
     pub(crate) fn row(&self, object: &Value, now_unix_ms: u64) -> Vec<Value> {
         columns::row(&self.columns, object, now_unix_ms)
+    }
+
+    /// Like `row`, for the parts of an object in `row_selection`. Returns `None` if the row needs
+    /// the whole object.
+    pub(crate) fn row_of_selection(
+        &self,
+        selected: &Value,
+        now_unix_ms: u64,
+    ) -> Option<Vec<Value>> {
+        columns::row_of_selection(&self.columns, selected, now_unix_ms)
     }
 
     /// The selectable fields of an object of this version.

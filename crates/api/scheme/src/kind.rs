@@ -9,6 +9,7 @@
 use std::sync::Arc;
 
 use kontiki_apimachinery::field_error::{FieldError, invalid_status};
+use kontiki_apimachinery::json::find;
 use kontiki_apimachinery::meta::{Meta, StatusMetadata};
 use kontiki_apimachinery::{meta, pattern, schema};
 use kontiki_base::status::Status;
@@ -23,11 +24,13 @@ mod conversion;
 mod maybe_static;
 mod metadata;
 mod properties;
+mod row;
 mod size_limits;
 
 pub use built_in::{BuiltIn, Hooks};
 pub use conversion::Conversion;
 pub use maybe_static::MaybeStatic;
+pub use row::Row;
 
 /// One kind in one version. Cheap to clone.
 #[derive(Clone)]
@@ -405,6 +408,16 @@ impl Kind {
         errors
     }
 
+    /// Like [`Self::validate`] for an update, but may leave out errors that `old` has too.
+    pub fn validate_changes(&self, new: &Value, old: &Value) -> Vec<FieldError> {
+        let fields = self.built_in().map_or(&[][..], |kind| kind.validated_fields);
+        let is_unchanged = |pointer: &&str| find(new, pointer) == find(old, pointer);
+        if !fields.is_empty() && fields.iter().all(is_unchanged) {
+            return self.validate_changed_metadata(new, old);
+        }
+        self.validate(new, Some(old))
+    }
+
     /// Validates a new object, including the metadata. Also returns warnings in addition to those
     /// of [`Self::warnings`].
     pub fn validate_create(&self, new: &Value) -> (Vec<FieldError>, Vec<String>) {
@@ -467,32 +480,6 @@ impl Kind {
     /// Warnings about the fields that `prepare_create` and `prepare_update` will drop.
     pub fn dropped_warnings(&self, sent: &Value) -> Vec<String> {
         (self.hooks().dropped_warnings)(sent)
-    }
-
-    pub fn row(&self, object: &Value, now_unix_ms: u64) -> Vec<Value> {
-        let cells = if let Self::Custom(kind) = self {
-            kind.row(object, now_unix_ms)
-        } else if self.is_stored() {
-            self.built_in_row(object, now_unix_ms)
-        } else {
-            let mut stored = object.clone();
-            self.to_stored(&mut stored);
-            self.stored().built_in_row(&stored, now_unix_ms)
-        };
-        debug_assert_eq!(cells.len(), self.column_count(), "{self:?} columns");
-        cells
-    }
-
-    /// The cells of the `row` hook, merged with those that the columns compute themselves.
-    fn built_in_row(&self, object: &Value, now_unix_ms: u64) -> Vec<Value> {
-        let mut cells = (self.hooks().row)(object, now_unix_ms);
-        let columns = self.built_in().map_or(&[][..], |kind| kind.columns);
-        for (i, column) in columns.iter().enumerate() {
-            if let Some(cell) = column.cell {
-                cells.insert(i, cell(object, now_unix_ms));
-            }
-        }
-        cells
     }
 
     /// The selectable fields of a custom resource. They are read from the object, because the CRD
@@ -570,6 +557,8 @@ pub fn copy_field(new: &mut Value, old: &Value, field: &str) {
         return;
     };
     match old.get(field) {
+        // Comparing is much cheaper than copying, and most updates leave the field as it is.
+        Some(value) if fields.get(field) == Some(value) => {}
         Some(value) => {
             fields.insert(field.to_owned(), value.clone());
         }

@@ -155,7 +155,10 @@ pub(crate) fn update_errors(
         }
         _ => kind.validate(new, Some(old)),
     };
-    let mut errors = validate(new);
+    let mut errors = match subresource {
+        None => kind.validate_changes(new, old),
+        Some(_) => validate(new),
+    };
     // Custom kinds ratchet in their own validation. A truncated list could hide new errors behind
     // the old ones.
     if kind.definition().is_none() && (1..MAX_ERRORS).contains(&errors.len()) {

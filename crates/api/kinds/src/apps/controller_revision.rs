@@ -19,6 +19,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         Column::text("Revision", "The revision number. Later revisions have higher numbers."),
         Column::AGE,
     ],
+    row_fields: &["metadata.ownerReferences", "revision"],
     hooks: Hooks { validate, row, ..Hooks::NONE },
     ..BuiltIn::new::<ControllerRevision>()
 });

@@ -29,6 +29,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     categories: &["all"],
     subresources: &[Subresource::Status],
     columns: COLUMNS,
+    row_fields: workload::ROW_FIELDS,
+    validated_fields: &["/spec"],
     has_generation: true,
     hooks: Hooks {
         default,

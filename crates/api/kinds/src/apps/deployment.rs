@@ -23,6 +23,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     subresources: &[Subresource::Scale, Subresource::Status],
     status_metadata: StatusMetadata::AllExcept(&["labels"]),
     columns: COLUMNS,
+    row_fields: workload::ROW_FIELDS,
+    validated_fields: &["/spec"],
     has_generation: true,
     status_resets: &[&["spec"], &["metadata", "labels"]],
     hooks: Hooks {

@@ -17,6 +17,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     categories: &["all"],
     subresources: &[Subresource::Scale, Subresource::Status],
     columns: workload::COLUMNS,
+    row_fields: workload::ROW_FIELDS,
+    validated_fields: &["/spec"],
     selectable: &["status.replicas"],
     has_generation: true,
     hooks: Hooks {

@@ -27,6 +27,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     categories: &["all"],
     subresources: &[Subresource::Scale, Subresource::Status],
     columns: COLUMNS,
+    row_fields: workload::ROW_FIELDS,
     name_rule: names::name_is_dns_label,
     has_generation: true,
     hooks: Hooks { default, validate, validate_status, warnings, row, ..Hooks::NONE },

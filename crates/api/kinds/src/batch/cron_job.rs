@@ -35,6 +35,15 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     categories: &["all"],
     subresources: &[Subresource::Status],
     columns: COLUMNS,
+    row_fields: &[
+        "spec.jobTemplate.spec.selector",
+        "spec.jobTemplate.spec.template.spec.containers.image",
+        "spec.jobTemplate.spec.template.spec.containers.name",
+        "spec.schedule",
+        "spec.suspend",
+        "spec.timeZone",
+        "status",
+    ],
     has_generation: true,
     hooks: Hooks {
         default,

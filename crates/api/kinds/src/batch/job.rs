@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 pub(crate) use self::validate::validate_template_spec;
 use crate::pod_spec;
-use crate::pod_spec::{defaults, print};
+use crate::pod_spec::{defaults, print, workload};
 use crate::validation::invalid_row;
 
 /// Label with the UID of the Job that owns a pod. Generated selectors match on it.
@@ -37,6 +37,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     categories: &["all"],
     subresources: &[Subresource::Status],
     columns: COLUMNS,
+    row_fields: workload::ROW_FIELDS,
     selectable: &["status.successful"],
     has_generation: true,
     // Upstream's default, which predates `propagationPolicy`.

@@ -43,6 +43,14 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         Column::wide_text("Kernel-Version", "Kernel Version reported by the node."),
         Column::wide_text("Container-Runtime", "ContainerRuntime Version reported by the node."),
     ],
+    row_fields: &[
+        "metadata.labels",
+        "spec.unschedulable",
+        "status.addresses",
+        "status.conditions.status",
+        "status.conditions.type",
+        "status.nodeInfo",
+    ],
     selectable: &["spec.unschedulable"],
     status_on_create: true,
     hooks: Hooks {

@@ -40,6 +40,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ],
     status_metadata: StatusMetadata::AllExcept(&["deletionTimestamp", "ownerReferences"]),
     columns: COLUMNS,
+    row_fields: row::FIELDS,
+    validated_fields: &["/metadata/name", "/metadata/annotations", "/spec"],
     selectable: &[
         "spec.nodeName",
         "spec.restartPolicy",

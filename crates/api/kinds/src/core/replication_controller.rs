@@ -18,6 +18,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     categories: &["all"],
     subresources: &[Subresource::Scale, Subresource::Status],
     columns: workload::COLUMNS,
+    row_fields: workload::ROW_FIELDS,
     selectable: &["status.replicas"],
     has_generation: true,
     // Upstream's default, which predates `propagationPolicy`.

@@ -45,6 +45,15 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         Column::wide_text("ShortNames", "The short names of the resource"),
         Column::boolean("Established", "Whether the resource is served").wide(),
     ],
+    row_fields: &[
+        "spec.group",
+        "spec.names",
+        "spec.scope",
+        "spec.versions.name",
+        "spec.versions.served",
+        "spec.versions.storage",
+        "status.conditions",
+    ],
     has_generation: true,
     hooks: Hooks {
         default,

@@ -162,6 +162,19 @@ pub fn validate_counts(
     }
 }
 
+/// The fields that the table cells of workloads with a `spec.template` read.
+pub const ROW_FIELDS: &[&str] = &[
+    "metadata.deletionTimestamp",
+    "spec.completions",
+    "spec.parallelism",
+    "spec.replicas",
+    "spec.selector",
+    "spec.template.spec.containers.image",
+    "spec.template.spec.containers.name",
+    "spec.template.spec.nodeSelector",
+    "status",
+];
+
 /// The table columns of ReplicaSet and ReplicationController.
 pub const COLUMNS: &[Column] = &[
     Column::NAME,

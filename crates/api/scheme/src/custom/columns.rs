@@ -1,5 +1,6 @@
 //! The printer columns of a CRD (`additionalPrinterColumns`), whose cells are JSONPath expressions.
 
+use kontiki_apimachinery::json::partial::Selection;
 use kontiki_apimachinery::meta::AGE_DESCRIPTION;
 use kontiki_apimachinery::size::Size;
 use kontiki_apimachinery::time;
@@ -91,9 +92,43 @@ pub(crate) fn definitions(columns: &[PrinterColumn]) -> Value {
     std::iter::once(Column::NAME.definition()).chain(declared).collect()
 }
 
+/// The parts of an object that the cells read.
+pub(crate) fn selection(columns: &[PrinterColumn]) -> Selection {
+    let mut selection = Selection::default();
+    selection.include(&["metadata", "name"]);
+    for path in columns.iter().filter_map(|column| column.path.as_ref()) {
+        selection.include(&path.leading_fields());
+    }
+    selection
+}
+
 pub(crate) fn row(columns: &[PrinterColumn], object: &Value, now_unix_ms: u64) -> Vec<Value> {
-    let mut budget = Budget(WORK_PER_BYTE * Size::measure(object).bytes);
-    let declared = columns.iter().map(|column| column.cell(object, now_unix_ms, &mut budget));
+    cells(columns, object, now_unix_ms, &mut budget_for(object))
+}
+
+/// Like `row`, for an object that only has the parts in `selection`. Returns `None` if the cells
+/// use up the budget, because the whole object has a larger one.
+pub(crate) fn row_of_selection(
+    columns: &[PrinterColumn],
+    selected: &Value,
+    now_unix_ms: u64,
+) -> Option<Vec<Value>> {
+    let mut budget = budget_for(selected);
+    let cells = cells(columns, selected, now_unix_ms, &mut budget);
+    (budget.0 > 0).then_some(cells)
+}
+
+fn budget_for(object: &Value) -> Budget {
+    Budget(WORK_PER_BYTE * Size::measure(object).bytes)
+}
+
+fn cells(
+    columns: &[PrinterColumn],
+    object: &Value,
+    now_unix_ms: u64,
+    budget: &mut Budget,
+) -> Vec<Value> {
+    let declared = columns.iter().map(|column| column.cell(object, now_unix_ms, budget));
     std::iter::once(crate::table::name(object)).chain(declared).collect()
 }
 

@@ -138,13 +138,15 @@ impl Version {
         let selectable = items(&version["selectableFields"]).iter();
         let path = |field: &Value| Some(field["jsonPath"].as_str()?.trim_start_matches('.').into());
         let schema_name = super::schema_name(group, name, kind);
+        let columns = columns::from_version(version);
         Self {
             version: name.into(),
             subresources: subresources.collect(),
             selectable: selectable.filter_map(path).collect(),
             schema: VersionSchema::new(published, kind, schema_name),
             deprecation: deprecation(definition, version, group, kind),
-            columns: columns::from_version(version),
+            row_selection: columns::selection(&columns),
+            columns,
             scale: ScalePaths::from_version(version),
             api_version,
         }

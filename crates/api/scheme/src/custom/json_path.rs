@@ -59,6 +59,15 @@ impl JsonPath {
         }
     }
 
+    /// The names of the fields with which the path begins. It reads nothing outside of that field.
+    pub(crate) fn leading_fields(&self) -> Vec<&str> {
+        let names = self.0.iter().map_while(|step| match step {
+            Step::Field(name) => Some(name.as_str()),
+            _ => None,
+        });
+        names.collect()
+    }
+
     /// All matching values, or none if finding them exceeds the budget. Each `..` or union
     /// multiplies the matches.
     pub(crate) fn find<'a>(&'a self, value: &'a Value, budget: &mut Budget) -> Vec<&'a Value> {

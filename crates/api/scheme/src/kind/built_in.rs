@@ -122,6 +122,13 @@ pub struct BuiltIn {
     pub subresources: &'static [Subresource],
     /// The columns of Table responses.
     pub columns: &'static [Column],
+    /// The fields that the cells read in addition to the name and the creation time, such as
+    /// `spec.containers.image`. A table decodes only these. If there are none, it decodes
+    /// everything except the managed fields.
+    pub row_fields: &'static [&'static str],
+    /// JSON pointers of everything that the `validate` hook reads. An update that changes none of
+    /// these fields skips the hook. If there are none, the hook always runs.
+    pub validated_fields: &'static [&'static str],
     /// Selectable fields beyond `metadata.name` and `metadata.namespace`.
     pub selectable: &'static [&'static str],
     pub name_rule: NameRule,
@@ -181,6 +188,8 @@ impl BuiltIn {
             namespaced: true,
             subresources: &[],
             columns: &[Column::NAME, Column::AGE],
+            row_fields: &[],
+            validated_fields: &[],
             selectable: &[],
             name_rule: names::name_is_dns_subdomain,
             has_generation: false,

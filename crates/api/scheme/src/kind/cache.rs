@@ -5,6 +5,7 @@
 
 use std::sync::OnceLock;
 
+use kontiki_apimachinery::json::partial::Selection;
 use kontiki_apimachinery::schema::Schema;
 use kontiki_base::resources::ResourceId;
 
@@ -23,6 +24,7 @@ pub(super) struct Cache {
     pub has_protobuf: OnceLock<bool>,
     pub schema: OnceLock<Schema>,
     pub status_resets: OnceLock<FieldSet>,
+    pub row_selection: OnceLock<Selection>,
 }
 
 impl Cache {
@@ -45,6 +47,7 @@ impl Cache {
             has_protobuf: OnceLock::new(),
             schema: OnceLock::new(),
             status_resets: OnceLock::new(),
+            row_selection: OnceLock::new(),
         }
     }
 }

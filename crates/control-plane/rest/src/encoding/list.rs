@@ -35,11 +35,11 @@ pub async fn encode(
     let size_bytes = stored_size(&page, GZIP_THRESHOLD_BYTES);
     let chunks = Chunks::new(page, transformer);
     if !encoding.is_verbatim() {
-        let json: Vec<u8> = chunks.flatten().collect();
+        let json = chunks.into_json();
         return Ok(respond::json_bytes(StatusCode::OK, json.into(), encoding));
     }
     if size_bytes <= CHUNK_BYTES {
-        let json: Vec<u8> = chunks.flatten().collect();
+        let json = chunks.into_json();
         let content_type = encoding.format.content_type();
         return Ok(respond::with_body(StatusCode::OK, content_type, Body::from(json)));
     }
@@ -51,7 +51,7 @@ pub fn to_json_within(page: &Page, transformer: Transformer, max_bytes: usize) -
     if stored_size(page, max_bytes) > max_bytes {
         return None;
     }
-    let json: Vec<u8> = Chunks::new(page.clone(), transformer).flatten().collect();
+    let json = Chunks::new(page.clone(), transformer).into_json();
     (json.len() <= max_bytes).then_some(json)
 }
 
@@ -127,6 +127,15 @@ impl Chunks {
         transformer.write_list_head(&metadata(&page), &mut head);
         let items = page.items.iter_lazy();
         Self { head: Some(head), items, transformer, is_first: true, is_done: false }
+    }
+
+    /// Encodes the whole list at once.
+    fn into_json(mut self) -> Vec<u8> {
+        let mut json = self.next().unwrap_or_default();
+        for chunk in self {
+            json.extend_from_slice(&chunk);
+        }
+        json
     }
 }
 

@@ -3,13 +3,12 @@
 //!
 //! Where possible, the stored bytes are copied without decoding them.
 
+use kontiki_apimachinery::json::{partial, write_value};
 use kontiki_apiserver::convert_item;
 use kontiki_base::status::Status;
-use kontiki_scheme::kind::Kind;
+use kontiki_scheme::kind::{Kind, Row};
 use kontiki_scheme::table::{IncludeObject, column_definitions};
 use kontiki_state::{Object, find_member};
-use serde::Deserialize;
-use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use crate::encoding::accept;
@@ -24,12 +23,6 @@ pub struct Transformer {
     pub meta_version: &'static str,
     include: IncludeObject,
     now_unix_ms: u64,
-}
-
-#[derive(Deserialize)]
-struct MetadataOnly<'a> {
-    #[serde(borrow)]
-    metadata: Option<&'a RawValue>,
 }
 
 impl Transformer {
@@ -155,38 +148,46 @@ impl Transformer {
     }
 
     fn write_row(&self, json: &[u8], out: &mut Vec<u8>) {
-        let object: Value = serde_json::from_slice(json).unwrap_or_else(|error| {
-            tracing::error!(
-                %error,
-                "failed to parse a stored object as JSON, so its table row is empty"
-            );
-            Value::Null
-        });
-        let cells = Value::from(self.kind.row(&object, self.now_unix_ms));
-        out.extend_from_slice(format!("{{\"cells\":{cells},\"object\":").as_bytes());
+        let row =
+            self.kind.row_from_json(as_text(json), self.now_unix_ms).unwrap_or_else(|error| {
+                tracing::error!(
+                    %error,
+                    "failed to parse a stored object as JSON, so its table row is empty"
+                );
+                Row { cells: self.kind.row(&Value::Null, self.now_unix_ms), metadata: None }
+            });
+        out.extend_from_slice(b"{\"cells\":");
+        write_value(out, &row.cells.into());
+        out.extend_from_slice(b",\"object\":");
         match self.include {
             IncludeObject::None => out.extend_from_slice(b"null"),
-            IncludeObject::Metadata => write_partial_metadata(json, self.meta_version, out),
+            IncludeObject::Metadata => wrap_metadata(row.metadata, self.meta_version, out),
             IncludeObject::Object => out.extend_from_slice(json),
         }
         out.push(b'}');
     }
 }
 
+/// Invalid UTF-8 gives an empty text, which the caller then fails to parse and reports.
+fn as_text(json: &[u8]) -> &str {
+    str::from_utf8(json).unwrap_or_default()
+}
+
 /// Appends an object as `PartialObjectMetadata`.
 fn write_partial_metadata(json: &[u8], meta_version: &str, out: &mut Vec<u8>) {
-    let metadata = serde_json::from_slice::<MetadataOnly<'_>>(json)
-        .inspect_err(
-            |error| tracing::error!(%error, "failed to parse the metadata of a stored object"),
-        )
-        .ok()
-        .and_then(|object| object.metadata)
-        .map_or("{}", RawValue::get);
-    let head = format!(
-        "{{\"kind\":\"PartialObjectMetadata\",\"apiVersion\":\"{meta_version}\",\"metadata\":"
-    );
-    out.extend_from_slice(head.as_bytes());
-    out.extend_from_slice(metadata.as_bytes());
+    let metadata = partial::metadata(as_text(json));
+    if metadata.is_none() {
+        tracing::error!("failed to find the metadata of a stored object, so it is sent empty");
+    }
+    wrap_metadata(metadata, meta_version, out);
+}
+
+/// Appends a `PartialObjectMetadata` with the given JSON as its metadata.
+fn wrap_metadata(metadata: Option<&str>, meta_version: &str, out: &mut Vec<u8>) {
+    out.extend_from_slice(b"{\"kind\":\"PartialObjectMetadata\",\"apiVersion\":\"");
+    out.extend_from_slice(meta_version.as_bytes());
+    out.extend_from_slice(b"\",\"metadata\":");
+    out.extend_from_slice(metadata.unwrap_or("{}").as_bytes());
     out.push(b'}');
 }
 

@@ -27,11 +27,18 @@ fn config_map(name: &str, n_items: usize) -> Value {
     json!({"metadata": {"name": name}, "data": data})
 }
 
-/// Reads the path of the ConfigMaps with `suffix` appended. Returns the length of the response, and
-/// the allocations on this thread.
-fn read(runtime: &Runtime, router: &Router, suffix: &str, accept: &str) -> (u64, AllocationInfo) {
+fn pod(name: &str, n_items: usize) -> Value {
+    let mut pod = testing::pod(name);
+    let variables = (0..n_items).map(|idx| json!({"name": format!("V{idx}"), "value": "v"}));
+    pod["spec"]["containers"][0]["env"] = variables.collect();
+    pod
+}
+
+/// Reads a path in the default namespace. Returns the length of the response, and the allocations
+/// on this thread.
+fn read(runtime: &Runtime, router: &Router, path: &str, accept: &str) -> (u64, AllocationInfo) {
     let request = || {
-        Request::get(format!("/api/v1/namespaces/default/configmaps{suffix}"))
+        Request::get(format!("/api/v1/namespaces/default/{path}"))
             .header("authorization", format!("Bearer {ADMIN_TOKEN}"))
             .header("accept", accept)
             .body(Body::empty())
@@ -56,8 +63,8 @@ fn read(runtime: &Runtime, router: &Router, suffix: &str, accept: &str) -> (u64,
     (n_bytes, info)
 }
 
-/// A server with the ConfigMaps `small` and `large`.
-fn serve() -> (Runtime, Router) {
+/// A server with the objects `small` and `large` of one resource.
+fn serve(resource: &str, object: fn(&str, usize) -> Value) -> (Runtime, Router) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -65,7 +72,7 @@ fn serve() -> (Runtime, Router) {
     let router = runtime.block_on(async {
         let server = testing::server().await;
         for (name, n_items) in [("small", SMALL_ITEMS), ("large", LARGE_ITEMS)] {
-            testing::create(&server, "configmaps", "default", config_map(name, n_items)).await;
+            testing::create(&server, resource, "default", object(name, n_items)).await;
         }
         router(server, RestOptions::default())
     });
@@ -74,8 +81,8 @@ fn serve() -> (Runtime, Router) {
 
 #[test]
 fn protobuf_responses_allocate_nothing_per_field() {
-    let (runtime, router) = serve();
-    for prefix in ["/", "?fieldSelector=metadata.name%3D"] {
+    let (runtime, router) = serve("configmaps", config_map);
+    for prefix in ["configmaps/", "configmaps?fieldSelector=metadata.name%3D"] {
         let [(small_bytes, small), (large_bytes, large)] = ["small", "large"]
             .map(|name| read(&runtime, &router, &format!("{prefix}{name}"), protobuf::MEDIA_TYPE));
         assert!(large_bytes > 100 * small_bytes, "{small_bytes} and {large_bytes}");
@@ -87,9 +94,9 @@ fn protobuf_responses_allocate_nothing_per_field() {
 
 #[test]
 fn reading_an_object_allocates_its_bytes_once() {
-    let (runtime, router) = serve();
-    let (small_bytes, small) = read(&runtime, &router, "/small", "application/json");
-    let (large_bytes, large) = read(&runtime, &router, "/large", "application/json");
+    let (runtime, router) = serve("configmaps", config_map);
+    let (small_bytes, small) = read(&runtime, &router, "configmaps/small", "application/json");
+    let (large_bytes, large) = read(&runtime, &router, "configmaps/large", "application/json");
     assert!(large_bytes > 100 * small_bytes, "{small_bytes} and {large_bytes}");
     let is_constant = large.count_total <= small.count_total + SLACK;
     assert!(is_constant, "{small:?}, then {large:?}");
@@ -99,4 +106,17 @@ fn reading_an_object_allocates_its_bytes_once() {
         "{grown} bytes allocated for {} more bytes of response",
         large_bytes - small_bytes
     );
+}
+
+#[test]
+fn tables_allocate_nothing_for_fields_that_they_do_not_show() {
+    let (runtime, router) = serve("pods", pod);
+    let accept = "application/json;as=Table;v=v1;g=meta.k8s.io";
+    for prefix in ["pods/", "pods?fieldSelector=metadata.name%3D"] {
+        let [(small_bytes, small), (large_bytes, large)] = ["small", "large"]
+            .map(|name| read(&runtime, &router, &format!("{prefix}{name}"), accept));
+        // A row includes the metadata, and so the managed fields.
+        assert!(large_bytes > 10 * small_bytes, "{small_bytes} and {large_bytes}");
+        assert!(large.count_total <= small.count_total + SLACK, "{small:?}, then {large:?}");
+    }
 }

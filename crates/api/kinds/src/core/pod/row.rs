@@ -14,6 +14,33 @@ use serde_json::Value;
 
 use crate::validation::invalid_row;
 
+/// The fields that [`cells`] reads.
+pub const FIELDS: &[&str] = &[
+    "metadata.deletionTimestamp",
+    "spec.containers.name",
+    "spec.initContainers.name",
+    "spec.initContainers.restartPolicy",
+    "spec.nodeName",
+    "spec.readinessGates",
+    "status.conditions.reason",
+    "status.conditions.status",
+    "status.conditions.type",
+    "status.containerStatuses.lastState",
+    "status.containerStatuses.ready",
+    "status.containerStatuses.restartCount",
+    "status.containerStatuses.state",
+    "status.initContainerStatuses.lastState",
+    "status.initContainerStatuses.name",
+    "status.initContainerStatuses.ready",
+    "status.initContainerStatuses.restartCount",
+    "status.initContainerStatuses.started",
+    "status.initContainerStatuses.state",
+    "status.nominatedNodeName",
+    "status.phase",
+    "status.podIPs",
+    "status.reason",
+];
+
 /// The aggregated container statuses of a pod.
 #[derive(Default)]
 struct Summary {
