@@ -1,10 +1,12 @@
 //! Checks the shortcuts of an apply against the steps that they skip, on random histories of a
 //! custom object.
 
+use k8s_openapi::api::coordination::v1::Lease;
 use kontiki_base::random::{Random, SeededRandom};
 
 use super::*;
 use crate::custom::kinds_from_crd;
+use crate::kind::BuiltIn;
 use crate::managed_fields::managed;
 use crate::managed_fields::merge::merge;
 
@@ -138,4 +140,15 @@ fn pruning_is_only_skipped_if_it_changes_nothing() {
     let n_skipped = outcomes.iter().filter(|is_skipped| **is_skipped).count();
     let n_pruned = outcomes.len() - n_skipped;
     assert!(n_skipped > 200 && n_pruned > 200, "{n_skipped} skipped, {n_pruned} pruned");
+}
+
+#[test]
+fn field_that_is_applied_as_empty_loses_its_unowned_content() {
+    static LEASE: Kind = Kind::BuiltIn(&BuiltIn::new::<Lease>());
+    let writer = FieldManager::new(&LEASE, "a", "t");
+    let config = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "spec": {}});
+    let mut live = writer.apply(None, &config, false).unwrap();
+    live["spec"]["holderIdentity"] = "unowned".into();
+    let applied = writer.apply(Some(&live), &config, false).unwrap();
+    assert_eq!(applied["spec"]["holderIdentity"], Value::Null);
 }
