@@ -194,24 +194,30 @@ impl Connection {
 impl Http2Connection {
     /// Sends a JSON request and reads the whole response.
     pub async fn send(&mut self, method: &str, path: &str, body: Bytes) -> Result<Response> {
-        read_response(self.request(method, path, body).await?).await
+        read_response(self.request(method, path, &[], body).await?).await
     }
 
     /// Sends a GET, and streams the response body.
     pub async fn body(&mut self, path: &str) -> Result<Incoming> {
-        success_body(path, self.request("GET", path, Bytes::new()).await?)
+        success_body(path, self.request("GET", path, &[], Bytes::new()).await?)
     }
 
-    async fn request(
+    /// Sends a request with headers that override the defaults, and returns the response before its
+    /// body is read.
+    pub async fn request(
         &mut self,
         method: &str,
         path: &str,
+        headers: &[(HeaderName, &'static str)],
         body: Bytes,
     ) -> Result<http::Response<Incoming>> {
         let endpoint = self.config.endpoint();
         let base_path = self.config.base_path();
         let url = format!("https://{endpoint}{base_path}{path}");
-        let request = request(&self.config, method, url, Full::new(body))?;
+        let mut request = request(&self.config, method, url, Full::new(body))?;
+        for (name, value) in headers {
+            request.headers_mut().insert(name, HeaderValue::from_static(value));
+        }
         self.sender.ready().await?;
         Ok(self.sender.send_request(request).await?)
     }
