@@ -93,7 +93,7 @@ async fn cluster_benchmark_rolls_out_survives_a_kill_and_cleans_up() {
     let cluster = LocalCluster::up(3, 0);
     let report = run_bench(
         &cluster,
-        "cluster --nodes 6 --count 40 --deployments 4 --services 4 --policies 2 --informers 3 --rate 5 --duration 2 --event-ttl 10m",
+        "cluster --nodes 6 --count 40 --deployments 4 --services 4 --policies 2 --informers 3 --job-pods 4 --stateful-pods 3 --ingresses 2 --watches-per-connection 2 --rate 5 --duration 2 --event-ttl 10m",
     );
     let config = std::fs::read_to_string(cluster.layout.config("server-2")).unwrap();
     assert!(config.contains("event-ttl = \"600s\""), "{config}");
@@ -108,10 +108,21 @@ async fn cluster_benchmark_rolls_out_survives_a_kill_and_cleans_up() {
         ("traffic", "storedEvents"),
         ("traffic", "informerEvents"),
         ("traffic", "tokens"),
+        ("large owners", "deletedPods"),
+        ("watches of nodes", "events"),
         ("memory of server-3", "residentBytes"),
         ("killed leader", "allNodesSyncedSeconds"),
     ] {
         assert!(figure(&report, row, key) > 0.0, "{key}: {report:#}");
+    }
+    for (row, key, expected) in [
+        ("large owners", "finishedJobPods", 4.0),
+        ("large owners", "countedJobPods", 4.0),
+        ("watches of nodes", "neverServed", 0.0),
+        ("size", "watches", 36.0),
+        ("killed leader", "unresumedWatches", 0.0),
+    ] {
+        assert_eq!(figure(&report, row, key), expected, "{key}: {report:#}");
     }
     assert!(figure(&report, "memory per bound pod", "leaderBytes").is_finite());
     assert!(figure(&report, "memory per session", "bytes").is_finite());
@@ -154,6 +165,31 @@ async fn growth_benchmark_compares_two_sizes() {
     for operation in ["pod's labels", "new Service", "new node", "new Ingress", "new CRD"] {
         assert!(figure(&report, operation, "cpuRatio") > 0.0);
     }
+    for kind in ["Job", "DaemonSet", "StatefulSet", "ReplicaSet"] {
+        assert_eq!(figure(&report, &format!("{kind}'s pod"), "largePods"), 20.0);
+    }
+    assert_eq!(figure(&report, "node's informer", "largePods"), 200.0);
+    assert_eq!(count_objects(&cluster, "nodes").await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn growth_benchmark_measures_selected_operations_and_keeps_only_the_last_stage() {
+    let cluster = LocalCluster::up(1, 0);
+    let report = run_bench(
+        &cluster,
+        "growth --operations job,informer --owner-pods 5 --informer-pods 60 --samples 1 --keep",
+    );
+    let rows: Vec<&String> = report["figures"].as_object().unwrap().keys().collect();
+    assert_eq!(rows, ["Job's pod", "disk", "node's informer"]);
+    assert_eq!(count_objects(&cluster, "pods").await, 60);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn job_benchmark_completes_a_job_on_nodes_that_use_the_rest_api() {
+    let cluster = LocalCluster::up(1, 0);
+    let report = run_bench(&cluster, "job --count 12 --parallelism 5 --nodes 2 --connections 2");
+    assert!(figure(&report, "creation to completion", "seconds") > 0.0);
+    assert!(figure(&report, "all servers", "residentBytes") > 0.0);
     assert_eq!(count_objects(&cluster, "nodes").await, 0);
 }
 

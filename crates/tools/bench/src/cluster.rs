@@ -5,7 +5,9 @@
 //! to the network feed. Only then do the nodes connect as real ones do, because otherwise every
 //! node would receive every pod start.
 
+mod add_ons;
 mod health_checks;
+mod large_owners;
 mod memory;
 mod recovery;
 mod removals;
@@ -19,6 +21,8 @@ use anyhow::{Result, ensure};
 use kontiki_local::layout::Layout;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
+use self::add_ons::AddOns;
+use self::large_owners::LargeOwners;
 use self::memory::Trend;
 use self::rollouts::Rollouts;
 use crate::informer::{self, InformerCounters};
@@ -31,21 +35,25 @@ use crate::runtime::scheduling_delays;
 use crate::simulated::{Behaviour, Fleet, Link, wait_until_running};
 use crate::usage::CpuGauge;
 use crate::workloads::{PODS_PER_DEPLOYMENT, Workloads};
-use crate::{events, reconfigure, simulated};
+use crate::{events, reconfigure, simulated, sites};
 
 /// `--count` is the number of pods.
 pub const BENCH: Bench =
-    Bench::new("cluster", 150_000, |load| Box::pin(run_bench(load))).with_own_nodes();
+    Bench::new("cluster", DEFAULT_COUNT, |load| Box::pin(run_bench(load))).with_own_nodes();
 
+const DEFAULT_COUNT: usize = 150_000;
 const NODES: usize = 5000;
 const SERVICES: usize = 10_000;
 const POLICIES: usize = 500;
 const INFORMERS: usize = 10;
+const SERVICES_PER_INGRESS: usize = 5;
 const STARTS_PER_SECOND: u32 = 100;
 const DURATION_S: usize = 600;
 const APPS_PER_NAMESPACE: usize = 100;
 /// The store quota needed per pod, including its share of the other objects.
 const QUOTA_BYTES_PER_POD: usize = 12 << 10;
+/// The store quota needed for an Ingress and its Secret.
+const QUOTA_BYTES_PER_INGRESS: usize = 8 << 10;
 /// The store quota needed so that the Events of one pod's start and stop fit into the allowance for
 /// Events.
 const QUOTA_BYTES_PER_START: usize = 16 << 10;
@@ -63,7 +71,10 @@ struct Cluster<'a> {
     layout: &'a Layout,
     replicas: Replicas,
     workloads: Workloads,
+    owners: LargeOwners<'a>,
+    add_ons: AddOns<'a>,
     n_nodes: usize,
+    n_ingresses: usize,
     n_informers: usize,
     duration: Duration,
     fleet: Fleet,
@@ -78,9 +89,11 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
     let cluster = Cluster::new(load).await?;
     let progress = Progress::new(|| cluster.figures());
     let results = cluster.run(&progress).await;
-    let fleet = &cluster.fleet;
-    let namespaces = cluster.workloads.namespaces();
-    fleet.finish(load, &progress, &namespaces, results).await
+    let mut namespaces = cluster.workloads.namespaces();
+    namespaces.extend(cluster.owners.namespaces());
+    let revoked = cluster.add_ons.revoke_access().await;
+    let results = results.map(|it| it.with_failure(revoked.err().map(|it| format!("{it:#}"))));
+    cluster.fleet.finish(load, &progress, &namespaces, results).await
 }
 
 impl<'a> Cluster<'a> {
@@ -91,7 +104,11 @@ impl<'a> Cluster<'a> {
         let scale = load.scale;
         let n_pods = load.count;
         let n_nodes = scale.nodes.unwrap_or(NODES);
-        simulated::raise_file_limit(n_nodes)?;
+        let owners = LargeOwners::new(load, n_nodes);
+        let add_ons = AddOns::new(load, &replicas, n_nodes, owners.add_on_namespace());
+        simulated::raise_file_limit(n_nodes.saturating_add(add_ons.n_connections()))?;
+        let n_services = scale.services.unwrap_or(SERVICES);
+        let pods_per_node = (n_pods + owners.n_pods()).div_ceil(n_nodes);
         let n_apps = scale.deployments.unwrap_or(n_pods / PODS_PER_DEPLOYMENT);
         Ok(Self {
             load,
@@ -101,13 +118,16 @@ impl<'a> Cluster<'a> {
                 apps_per_namespace: APPS_PER_NAMESPACE,
                 n_pods,
                 n_apps: n_apps.clamp(1, n_pods),
-                n_services: scale.services.unwrap_or(SERVICES),
+                n_services,
                 n_policies: scale.policies.unwrap_or(POLICIES),
             },
+            owners,
+            add_ons,
             n_nodes,
+            n_ingresses: scale.ingresses.unwrap_or(n_services.div_ceil(SERVICES_PER_INGRESS)),
             n_informers: scale.informers.unwrap_or(INFORMERS),
             duration: Duration::from_secs(scale.duration_s.unwrap_or(DURATION_S) as u64),
-            fleet: Fleet::new(load, &replicas, n_pods.div_ceil(n_nodes))?,
+            fleet: Fleet::new(load, &replicas, pods_per_node)?,
             replicas,
             informers: Arc::default(),
             n_elections: AtomicU64::default(),
@@ -118,10 +138,11 @@ impl<'a> Cluster<'a> {
 
     fn figures(&self) -> String {
         format!(
-            "{}; {} informers, {} relists; {} elections; {} Events stored; {}; {}",
+            "{}; {} informers, {} relists; {}; {} elections; {} Events stored; {}; {}",
             self.fleet.figures(),
             read(&self.informers.n_synced),
             read(&self.informers.n_relists),
+            self.add_ons.figures(),
             read(&self.n_elections),
             read(&self.n_stored_events),
             self.load.processes.describe_memory(),
@@ -148,7 +169,7 @@ impl<'a> Cluster<'a> {
             record("memory per bound pod", per_pod);
         }
         let creating = self.create_network();
-        progress.phase("creating Services and NetworkPolicies", creating).await?;
+        progress.phase("creating Services, NetworkPolicies and Ingresses", creating).await?;
         if self.load.skips_memory {
             self.connect_nodes(progress).await?;
         } else {
@@ -160,6 +181,7 @@ impl<'a> Cluster<'a> {
         let n_synced = || async { Ok(read(&self.informers.n_synced)) };
         let syncing = wait_for("synced informers", self.n_informers as u64, n_synced);
         progress.phase("starting informers", syncing).await?;
+        let _watches = progress.phase("starting the nodes' watches", self.add_ons.start()).await?;
         record("set-up", vec![("seconds", started.elapsed().as_secs_f64())]);
 
         self.fleet.set_behaviour(Behaviour::Complete);
@@ -186,23 +208,39 @@ impl<'a> Cluster<'a> {
     fn quota_bytes(&self, starts_per_second: u32) -> usize {
         let lifetime = self.load.event_ttl.unwrap_or(Duration::MAX).min(self.duration);
         let n_starts = (lifetime * starts_per_second).as_secs() as usize;
-        self.workloads.n_pods * QUOTA_BYTES_PER_POD + n_starts * QUOTA_BYTES_PER_START
+        self.n_pods() * QUOTA_BYTES_PER_POD
+            + self.n_ingresses * QUOTA_BYTES_PER_INGRESS
+            + n_starts * QUOTA_BYTES_PER_START
+    }
+
+    /// The pods of all owners.
+    fn n_pods(&self) -> usize {
+        self.workloads.n_pods + self.owners.n_pods()
+    }
+
+    /// The relists of the informers of all pods, and of the nodes' watches.
+    fn n_relists(&self) -> u64 {
+        read(&self.informers.n_relists) + self.add_ons.n_relists()
     }
 
     fn size(&self) -> Row {
-        vec![
+        let mut row = vec![
             ("nodes", self.n_nodes as f64),
             ("pods", self.workloads.n_pods as f64),
             ("deployments", self.workloads.n_apps as f64),
             ("services", self.workloads.n_services as f64),
             ("policies", self.workloads.n_policies as f64),
             ("informers", self.n_informers as f64),
-        ]
+            ("ingresses", self.n_ingresses as f64),
+            ("watches", self.add_ons.n_watches() as f64),
+        ];
+        row.extend(self.owners.size());
+        row
     }
 
     /// The memory of each replica once it is idle.
     async fn settled_memory(&self) -> memory::Sample {
-        settle(SETTLE_TIME, self.workloads.n_pods).await;
+        settle(SETTLE_TIME, self.n_pods()).await;
         self.memory()
     }
 
@@ -232,13 +270,14 @@ impl<'a> Cluster<'a> {
         let starting = async {
             workloads.create_namespaces(load).await?;
             workloads.create_deployments(load, 0..workloads.n_apps).await?;
-            wait_until_running(load, &self.fleet, workloads.n_pods).await
+            self.owners.create().await?;
+            wait_until_running(load, &self.fleet, self.n_pods()).await
         };
         progress.phase("starting pods", starting).await?;
         Ok(before)
     }
 
-    /// The memory per pod, including its share of Deployments, and of Events unless they have
+    /// The memory per pod, including its share of its owner, and of Events unless they have
     /// expired.
     async fn memory_per_pod(
         &self,
@@ -246,13 +285,12 @@ impl<'a> Cluster<'a> {
         before: &memory::Sample,
     ) -> Result<Row> {
         let load = self.load;
-        let workloads = &self.workloads;
         // If Events and the watch history expired later, the freed memory would hide the sessions'
         // memory.
         let expiring = async {
             load.processes.wait_until_quiet().await;
             let expiry = load.event_ttl.unwrap_or_default() + MIN_HISTORY;
-            settle(expiry.max(history(workloads.n_pods)), workloads.n_pods).await;
+            settle(expiry.max(history(self.n_pods())), self.n_pods()).await;
             Ok(self.settled_memory().await)
         };
         let name = "waiting for the history of the pod starts to expire";
@@ -261,7 +299,7 @@ impl<'a> Cluster<'a> {
         let leader = self.replicas.leader().await?.process_name();
         let on_leader = growth.remove(&leader).unwrap_or_default();
         let on_follower = growth.values().sum::<f64>() / growth.len().max(1) as f64;
-        let n_pods = workloads.n_pods as f64;
+        let n_pods = self.n_pods() as f64;
         Ok(vec![("leaderBytes", on_leader / n_pods), ("followerBytes", on_follower / n_pods)])
     }
 
@@ -270,6 +308,7 @@ impl<'a> Cluster<'a> {
         let workloads = &self.workloads;
         workloads.create_services(load, 0..workloads.n_services).await?;
         workloads.create_policies(load, 0..workloads.n_policies).await?;
+        sites::create_with_certificates(load, workloads, self.n_ingresses).await?;
         load.processes.wait_until_quiet().await;
         Ok(())
     }
@@ -302,17 +341,23 @@ impl<'a> Cluster<'a> {
 
     /// Adds the latencies of endpoints to the results of the rollouts.
     async fn roll_out_with_samples(&self, rollouts: &Rollouts<'_>) -> Result<Results> {
+        let job_pods = self.owners.running_job_pods().await?;
         self.fleet.propagation().enable(self.n_nodes);
         let measuring = async {
-            let (results, failure, delays) = tokio::join!(
+            let (results, failure, owners_failure, delays) = tokio::join!(
                 self.roll_out(rollouts),
                 self.sample_removals(),
+                self.owners.churn(&job_pods, self.duration),
                 scheduling_delays(self.duration)
             );
-            let mut results = results?.with_failure(failure);
+            let mut results = results?.with_failure(failure).with_failure(owners_failure);
             for (label, row) in self.fleet.propagation().finish(PATIENCE).await {
                 results = results.with(label, row);
             }
+            results = match self.owners.row(PATIENCE).await {
+                Ok(row) => results.with("large owners", row),
+                Err(error) => results.with_failure(Some(format!("{error:#}"))),
+            };
             Ok(results.with("delay of the simulated nodes", latency_stats(delays?)))
         };
         tokio::select! {
@@ -335,16 +380,18 @@ impl<'a> Cluster<'a> {
             never = rollouts.run() => match never {},
             trend = self.sample(term) => trend,
         };
-        let n_in_time = n_starts();
-        let mut results = meter.finish(n_in_time as usize);
+        let mut results = meter.finish(n_starts() as usize);
+        // The requested rate is that of the rollouts alone.
+        let n_in_time = n_starts().saturating_sub(self.owners.n_deleted());
+        results = self.add_ons.report(results);
         // This fails after an election, or with an earlier release. Omit the row then, and keep the
         // other results.
         match async { checks?.cost_since().await }.await {
             Ok(row) => results = results.with("health checks", row),
             Err(error) => eprintln!("the cost of the health checks is unknown: {error:#}"),
         }
-        let n_unfinished =
-            drain(PATIENCE, || rollouts.n_requested().saturating_sub(n_starts())).await;
+        let n_requested = || rollouts.n_requested() + self.owners.n_deleted();
+        let n_unfinished = drain(PATIENCE, || n_requested().saturating_sub(n_starts())).await;
         // The scheduler adds one Event for each start.
         let n_reported = || read(&nodes.n_events) + n_starts();
         let n_stored = || read(&self.n_stored_events);
@@ -365,7 +412,7 @@ impl<'a> Cluster<'a> {
             ("unfinished", n_unfinished as f64),
         ];
         let mut disruptions = vec![
-            ("relists", read(&self.informers.n_relists) as f64),
+            ("relists", self.n_relists() as f64),
             ("lostSessions", (read(&nodes.n_lost_sessions) - n_lost) as f64),
             ("droppedEvents", n_dropped as f64),
         ];

@@ -10,17 +10,17 @@ use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use kontiki_client::grpc;
 use kontiki_proto::cluster::TransferLeadershipRequest;
-use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::load::{self, json_bytes, send_with_retries};
 use crate::operations::Worker;
 use crate::params::{Bench, BenchParams};
 use crate::progress::Progress;
+use crate::reconfigure;
 use crate::replicas::Replicas;
 use crate::report::{Results, latency_stats};
 use crate::simulated::{Behaviour, Fleet, Link, node_name};
-use crate::{reconfigure, workloads};
+use crate::workloads::standalone_pod;
 
 /// `--count` is the number of bound pods.
 pub const BENCH: Bench =
@@ -84,28 +84,12 @@ async fn create_pods(
         n_sent.fetch_add(1, Ordering::Relaxed);
         let namespace = idx / PODS_PER_NAMESPACE;
         let n_apps = PODS_PER_NAMESPACE / PODS_PER_APP;
-        let mut pod = pod(&format!("bench-{idx}"), namespace * n_apps + idx % n_apps);
+        let mut pod = standalone_pod(&format!("bench-{idx}"), namespace * n_apps + idx % n_apps);
         pod["spec"]["nodeName"] = node_name(&owner, idx / pods_per_node).into();
         let path = format!("/api/v1/namespaces/{}/pods", namespaces[namespace]);
         ("POST", path, json_bytes(&pod))
     };
     load::fill(load, 0..load.count, Arc::new(request)).await
-}
-
-fn pod(name: &str, app: usize) -> Value {
-    let cpu = format!("{}m", 10 + app % 490);
-    json!({
-        "apiVersion": "v1", "kind": "Pod",
-        "metadata": { "name": name, "labels": workloads::labels(app) },
-        "spec": {
-            "terminationGracePeriodSeconds": 0,
-            "containers": [{
-                "name": "main",
-                "image": format!("registry.example/bench/app-{app}:1.0.0"),
-                "resources": { "requests": { "cpu": cpu, "memory": "64Mi" } },
-            }],
-        },
-    })
 }
 
 async fn measure(
@@ -146,7 +130,9 @@ async fn change_leader(
     let started = Instant::now();
     let transfer = cluster.transfer_leadership(TransferLeadershipRequest { id: next.id });
     grpc::call(transfer).await.context("failed to transfer leadership")?;
-    let created = send_with_retries(&mut worker, "POST", &pods, json_bytes(&pod(&name, 0))).await?;
+    let created =
+        send_with_retries(&mut worker, "POST", &pods, json_bytes(&standalone_pod(&name, 0)))
+            .await?;
     created.check_created()?;
     let path = format!("{pods}/{name}");
     loop {

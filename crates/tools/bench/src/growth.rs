@@ -1,316 +1,209 @@
-//! Finds work that grows with the cluster: measures the cost of single operations at a tenth of the
-//! full size and at the full size, and reports the ratio.
+//! Finds work that grows with the cluster: measures the cost of single operations at a small and at
+//! a large size, and reports the ratio.
 //!
-//! All objects are in one namespace, which is the worst case. The CPU time is the sum over all
-//! servers. It includes an operation's background work, and excludes the servers' idle usage. Idle
-//! usage is measured before and after each kind of operation, because the set-up leaves work
-//! behind, such as compactions. The nodes do not subscribe to the network feed. The objects that
-//! the operations add stay, and are not included in the reported sizes.
+//! The operations need different clusters, so the benchmark runs in stages. Each stage builds its
+//! cluster and removes it again. The nodes do not subscribe to the network feed.
 
+mod applications;
+mod node_informer;
 mod objects;
+mod owner;
+mod sampler;
 
-use std::time::Duration;
+use std::slice;
 
 use anyhow::Result;
-use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
 
-use crate::load::{OWNER_LABEL, json_bytes, send_with_retries};
-use crate::operations::Worker;
+use self::applications::Operation;
+use crate::owners::Kind;
 use crate::params::{Bench, BenchParams};
 use crate::progress::Progress;
+use crate::reconfigure;
 use crate::replicas::Replicas;
-use crate::report::{Results, percentile};
-use crate::rollout::pod_spec;
-use crate::simulated::{Behaviour, Fleet, Link, wait_until_running};
-use crate::workloads::{self, PODS_PER_DEPLOYMENT, Workloads};
+use crate::report::{Results, Row, line};
+use crate::simulated::Fleet;
 
-/// `--count` is the number of pods at the larger size.
+/// `--count` is the number of the applications' pods at the larger size.
 pub const BENCH: Bench =
-    Bench::new("growth", 30_000, |load| Box::pin(run_bench(load))).with_own_nodes();
+    Bench::new("growth", DEFAULT_COUNT, |load| Box::pin(run_bench(load))).with_own_nodes();
 
-const FACTOR: usize = 10;
+const DEFAULT_COUNT: usize = 30_000;
 const PODS_PER_NODE: usize = 30;
-const POLICIES: usize = 100;
-const SERVICES_PER_DEFINITION: usize = 4;
 const SAMPLES: usize = 200;
-/// The pause after each operation. It is longer than the servers' delays for handling several
-/// changes together.
-const PAUSE: Duration = Duration::from_millis(60);
-/// The pod whose changes are measured.
-const PROBE: &str = "probe";
-/// The application that new Services select. It is as small as the first application, whose pods
-/// the other operations change. If new Services selected the first application, each such change
-/// would affect one Service at the smaller size, and hundreds at the larger.
-const APP_OF_NEW_SERVICES: usize = 10;
+/// The store quota needed per pod of the informer's stage, including its share of a node.
+const QUOTA_BYTES_PER_POD: usize = 4 << 10;
 
 #[derive(Clone, Copy)]
-enum Operation {
-    /// A change that no Service or NetworkPolicy cares about.
-    AnnotatePod,
-    /// The pod joins or leaves a Service, and the pods that a NetworkPolicy selects and admits.
-    RelabelPod,
-    ScaleDeployment,
-    CreateEvent,
-    CreateService,
-    RegisterNode,
-    Create(fn(&Workloads, usize) -> (String, Value)),
+enum Subject {
+    Applications(Operation),
+    Owner(Kind),
+    NodeInformer,
 }
 
-/// Operations that add objects come last, so that they do not affect the others.
-const OPERATIONS: [(&str, Operation); 9] = [
-    ("pod's annotation", Operation::AnnotatePod),
-    ("pod's labels", Operation::RelabelPod),
-    ("Deployment's scale", Operation::ScaleDeployment),
-    ("new Event", Operation::CreateEvent),
-    ("new Service", Operation::CreateService),
-    ("new node", Operation::RegisterNode),
-    ("new Secret", Operation::Create(objects::secret)),
-    ("new Ingress", Operation::Create(objects::ingress)),
-    ("new CRD", Operation::Create(objects::definition)),
+/// Each operation's name for `--operations`, and the label of its row. Among the operations on
+/// applications, those that add objects come last, so that they do not affect the others.
+const OPERATIONS: [(&str, &str, Subject); 14] = [
+    ("annotation", "pod's annotation", Subject::Applications(Operation::AnnotatePod)),
+    ("labels", "pod's labels", Subject::Applications(Operation::RelabelPod)),
+    ("scale", "Deployment's scale", Subject::Applications(Operation::ScaleDeployment)),
+    ("event", "new Event", Subject::Applications(Operation::CreateEvent)),
+    ("service", "new Service", Subject::Applications(Operation::CreateService)),
+    ("node", "new node", Subject::Applications(Operation::RegisterNode)),
+    ("secret", "new Secret", Subject::Applications(Operation::Create(objects::secret))),
+    ("ingress", "new Ingress", Subject::Applications(Operation::Create(objects::ingress))),
+    ("crd", "new CRD", Subject::Applications(Operation::Create(objects::definition))),
+    ("job", "Job's pod", Subject::Owner(Kind::Job)),
+    ("stateful-set", "StatefulSet's pod", Subject::Owner(Kind::StatefulSet)),
+    ("replica-set", "ReplicaSet's pod", Subject::Owner(Kind::ReplicaSet)),
+    ("daemon-set", "DaemonSet's pod", Subject::Owner(Kind::DaemonSet)),
+    ("informer", "node's informer", Subject::NodeInformer),
 ];
 
-#[derive(Default, Clone, Copy)]
-struct Size {
-    n_nodes: usize,
-    n_apps: usize,
-    n_services: usize,
-    n_policies: usize,
+/// The operations that share a cluster, with the labels of their rows.
+enum Stage {
+    Applications(Vec<(&'static str, Operation)>),
+    Owner(&'static str, Kind),
+    NodeInformer(&'static str),
 }
 
-/// The cost of one operation, in milliseconds.
-#[derive(Debug)]
-struct Cost {
-    cpu_ms: f64,
-    /// The CPU time that idle servers use during one operation. It is not part of `cpu_ms`.
-    idle_ms: f64,
-    p50_ms: f64,
-}
-
-struct Growth<'a> {
+/// What a stage works with.
+struct Context<'a> {
     load: &'a BenchParams,
-    workloads: Workloads,
-    fleet: Fleet,
-    n_nodes: usize,
+    /// The namespace of all objects. One namespace is the worst case.
+    namespace: &'a str,
+    fleet: &'a Fleet,
+    progress: &'a Progress<'a>,
     n_samples: usize,
+}
+
+type Rows = Vec<(&'static str, Row)>;
+
+/// The values of `--operations`.
+pub fn operation_names() -> impl Iterator<Item = &'static str> {
+    OPERATIONS.into_iter().map(|(name, _, _)| name)
+}
+
+/// The stages for the operations with these names, or for all operations if there are no names.
+fn stages(names: &[String]) -> Vec<Stage> {
+    let mut stages = Vec::new();
+    for (name, label, subject) in OPERATIONS {
+        if !names.is_empty() && !names.iter().any(|it| it == name) {
+            continue;
+        }
+        match subject {
+            Subject::Applications(operation) => match stages.last_mut() {
+                Some(Stage::Applications(operations)) => operations.push((label, operation)),
+                _ => stages.push(Stage::Applications(vec![(label, operation)])),
+            },
+            Subject::Owner(kind) => stages.push(Stage::Owner(label, kind)),
+            Subject::NodeInformer => stages.push(Stage::NodeInformer(label)),
+        }
+    }
+    stages
 }
 
 async fn run_bench(load: &BenchParams) -> Result<Results> {
     load.processes.check()?;
-    let scale = load.scale;
-    let n_pods = load.count;
-    let n_apps = scale.deployments.unwrap_or(n_pods / PODS_PER_DEPLOYMENT).clamp(1, n_pods);
-    let n_nodes = scale.nodes.unwrap_or(n_pods.div_ceil(PODS_PER_NODE));
     let replicas = Replicas::discover(&load.client).await?;
-    let growth = Growth {
-        load,
-        workloads: Workloads {
-            prefix: load.namespace.clone(),
-            apps_per_namespace: n_apps,
-            n_pods,
-            n_apps,
-            n_services: scale.services.unwrap_or(n_apps),
-            n_policies: scale.policies.unwrap_or(POLICIES),
-        },
-        fleet: Fleet::new(load, &replicas, n_pods.div_ceil(n_nodes))?,
-        n_nodes,
-        n_samples: scale.samples.unwrap_or(SAMPLES),
-    };
-    let progress = Progress::new(|| growth.fleet.figures());
-    let results = growth.run(&progress).await;
-    let deleted = growth.delete_definitions().await;
-    let results = results.and_then(|results| deleted.map(|()| results));
-    growth.fleet.finish(load, &progress, &growth.workloads.namespaces(), results).await
+    let stages = stages(&load.operations);
+    if let Some(layout) = &load.processes.local
+        && matches!(stages.last(), Some(Stage::NodeInformer(_)))
+    {
+        let quota_bytes = node_informer::n_pods(load).saturating_mul(QUOTA_BYTES_PER_POD);
+        reconfigure::ensure_quota(layout, &replicas, quota_bytes).await?;
+    }
+    let meter = load.processes.meter();
+    let mut rows = Rows::new();
+    let mut failure = None;
+    for (idx, stage) in stages.iter().enumerate() {
+        // The objects of an earlier stage would distort the later ones.
+        let keeps_objects = load.keeps_objects && idx + 1 == stages.len();
+        match run_stage(load, &replicas, stage, keeps_objects, &mut rows).await {
+            Ok(()) => {}
+            Err(error) if rows.is_empty() => return Err(error),
+            Err(error) => {
+                failure = Some(format!("{error:#}"));
+                break;
+            }
+        }
+    }
+    let n_operations: usize = stages.iter().map(Stage::n_operations).sum();
+    let mut results = meter.finish(2 * n_operations * n_samples(load)).with_failure(failure);
+    for (label, row) in rows {
+        results = results.with(label, row);
+    }
+    Ok(results)
 }
 
-impl Growth<'_> {
-    async fn run(&self, progress: &Progress<'_>) -> Result<Results> {
-        self.fleet.set_behaviour(Behaviour::Complete);
-        self.workloads.create_namespaces(self.load).await?;
-        let small = self.size(FACTOR);
-        let large = self.size(1);
-        let meter = self.load.processes.meter();
-        progress.phase("building the small cluster", self.grow(Size::default(), small)).await?;
-        let small_costs = self.measure_all(progress, 0).await?;
-        progress.phase("building the large cluster", self.grow(small, large)).await?;
-        let large_costs = self.measure_all(progress, self.n_samples).await?;
-        let mut results = meter.finish(2 * OPERATIONS.len() * self.n_samples);
-        for (label, size) in [("small", small), ("large", large)] {
-            let row = vec![
-                ("nodes", size.n_nodes as f64),
-                ("pods", self.workloads.pods_before(size.n_apps) as f64),
-                ("deployments", size.n_apps as f64),
-                ("services", size.n_services as f64),
-                ("policies", size.n_policies as f64),
-            ];
-            results = results.with(label, row);
-        }
-        // The kernel reports CPU time in steps of 10 ms, so a smaller cost is indistinguishable
-        // from zero.
-        let resolution_ms = 10.0 / self.n_samples as f64;
-        for ((label, _), (small, large)) in
-            OPERATIONS.iter().zip(small_costs.iter().zip(&large_costs))
-        {
-            let cpu_ratio = large.cpu_ms.max(resolution_ms) / small.cpu_ms.max(resolution_ms);
-            let row = vec![
-                ("smallCpuMs", small.cpu_ms),
-                ("largeCpuMs", large.cpu_ms),
-                ("cpuRatio", cpu_ratio),
-                ("smallP50Ms", small.p50_ms),
-                ("largeP50Ms", large.p50_ms),
-                ("p50Ratio", large.p50_ms / small.p50_ms),
-                ("largeIdleMs", large.idle_ms),
-            ];
-            results = results.with(*label, row);
-        }
-        Ok(results)
-    }
+fn n_samples(load: &BenchParams) -> usize {
+    load.scale.samples.unwrap_or(SAMPLES)
+}
 
-    fn size(&self, divisor: usize) -> Size {
-        Size {
-            n_nodes: self.n_nodes.div_ceil(divisor),
-            n_apps: self.workloads.n_apps.div_ceil(divisor),
-            n_services: self.workloads.n_services.div_ceil(divisor),
-            n_policies: self.workloads.n_policies.div_ceil(divisor),
-        }
-    }
-
-    async fn grow(&self, from: Size, to: Size) -> Result<()> {
-        let load = self.load;
-        let workloads = &self.workloads;
-        self.fleet.attach(from.n_nodes..to.n_nodes, Link::Shared).await?;
-        let probe = json!({
-            "apiVersion": "v1", "kind": "Pod", "metadata": { "name": PROBE }, "spec": pod_spec(),
-        });
-        let mut connection = load.client.connect().await?;
-        connection.create(&workloads.path(0, "pods"), json_bytes(&probe)).await?;
-        workloads.create_deployments(load, from.n_apps..to.n_apps).await?;
-        wait_until_running(load, &self.fleet, workloads.pods_before(to.n_apps) + 1).await?;
-        workloads.create_services(load, from.n_services..to.n_services).await?;
-        workloads.create_policies(load, from.n_policies..to.n_policies).await?;
-        for object in [objects::secret, objects::ingress] {
-            workloads.create(load, from.n_services..to.n_services, object).await?;
-        }
-        let [first, end] = [from, to].map(|size| size.n_services / SERVICES_PER_DEFINITION);
-        workloads.create(load, first..end, objects::definition).await?;
-        load.processes.wait_until_quiet().await;
-        Ok(())
-    }
-
-    /// Deletes the definitions explicitly. They are cluster-scoped, so deleting a namespace does
-    /// not remove them.
-    async fn delete_definitions(&self) -> Result<()> {
-        if self.load.keeps_objects {
-            return Ok(());
-        }
-        let all = objects::DEFINITIONS;
-        let owner = &self.workloads.prefix;
-        let path = format!("{all}?labelSelector={OWNER_LABEL}%3D{owner}");
-        let mut worker = Worker::open(self.load.client.clone()).await?;
-        send_with_retries(&mut worker, "DELETE", &path, json_bytes(&json!({}))).await?.check()
-    }
-
-    /// Measures each operation, with indexes from `first`.
-    async fn measure_all(&self, progress: &Progress<'_>, first: usize) -> Result<Vec<Cost>> {
-        let mut idle_share = self.idle_share().await;
-        let mut costs = Vec::new();
-        for (label, operation) in OPERATIONS {
-            let measuring = self.measure(operation, first, &mut idle_share);
-            let cost = progress.phase(&format!("measuring: {label}"), measuring).await?;
-            progress.print(&format!(
-                "{label}: {:.3} ms of CPU time, p50 {:.3} ms",
-                cost.cpu_ms, cost.p50_ms
-            ));
-            costs.push(cost);
-        }
-        Ok(costs)
-    }
-
-    /// The share of a core that the servers use while nothing happens.
-    async fn idle_share(&self) -> f64 {
-        let processes = &self.load.processes;
-        let started = Instant::now();
-        let before = processes.server_cpu();
-        sleep(PAUSE * self.n_samples as u32 / 2).await;
-        processes.server_cpu().saturating_sub(before).div_duration_f64(started.elapsed())
-    }
-
-    /// Measures one operation. `idle_share` holds the idle usage before the measurement, and is
-    /// updated to the usage after it.
-    async fn measure(
-        &self,
-        operation: Operation,
-        first: usize,
-        idle_share: &mut f64,
-    ) -> Result<Cost> {
-        let processes = &self.load.processes;
-        let mut worker = Worker::open(self.load.client.clone()).await?;
-        let started = Instant::now();
-        let before = processes.server_cpu();
-        let mut latencies = Vec::new();
-        for idx in first..first + self.n_samples {
-            let sent = Instant::now();
-            self.perform(&mut worker, operation, idx).await?;
-            latencies.push(sent.elapsed());
-            sleep(PAUSE).await;
-        }
-        processes.wait_until_quiet().await;
-        let used = processes.server_cpu().saturating_sub(before);
-        let elapsed = started.elapsed();
-        let earlier_share = std::mem::replace(idle_share, self.idle_share().await);
-        let idle = elapsed.mul_f64(earlier_share.midpoint(*idle_share));
-        let ms_each = |time: Duration| time.as_secs_f64() * 1e3 / self.n_samples as f64;
-        latencies.sort_unstable();
-        Ok(Cost {
-            cpu_ms: ms_each(used.saturating_sub(idle)),
-            idle_ms: ms_each(idle),
-            p50_ms: percentile(&latencies, 50).unwrap_or_default().as_secs_f64() * 1e3,
-        })
-    }
-
-    async fn perform(&self, worker: &mut Worker, operation: Operation, idx: usize) -> Result<()> {
-        let workloads = &self.workloads;
-        let probe = format!("{}/{PROBE}", workloads.path(0, "pods"));
-        let (method, path, body) = match operation {
-            Operation::AnnotatePod => {
-                let annotations = json!({ "kontiki.io/sample": idx.to_string() });
-                ("PATCH", probe, json!({ "metadata": { "annotations": annotations } }))
+/// Adds the stage's results to `rows`, even if its clean-up fails.
+async fn run_stage(
+    load: &BenchParams,
+    replicas: &Replicas,
+    stage: &Stage,
+    keeps_objects: bool,
+    rows: &mut Rows,
+) -> Result<()> {
+    let pods_per_node = load.scale.nodes.map_or(PODS_PER_NODE, |n| load.count.div_ceil(n));
+    let fleet = Fleet::new(load, replicas, pods_per_node)?;
+    let progress = Progress::new(|| fleet.figures());
+    let namespace = format!("{}-0", load.namespace);
+    let context = Context {
+        load,
+        namespace: &namespace,
+        fleet: &fleet,
+        progress: &progress,
+        n_samples: n_samples(load),
+    };
+    let measured = match stage {
+        Stage::Applications(operations) => applications::run(&context, operations).await,
+        Stage::Owner(label, kind) => owner::run(&context, label, *kind).await,
+        Stage::NodeInformer(label) => node_informer::run(&context, label).await,
+    };
+    match &measured {
+        Ok(new_rows) => {
+            for (label, row) in new_rows {
+                progress.print(&line(label, row));
             }
-            Operation::RelabelPod => {
-                let labels = if idx.is_multiple_of(2) { workloads::labels(0) } else { Value::Null };
-                ("PATCH", probe, json!({ "metadata": { "labels": labels } }))
-            }
-            Operation::ScaleDeployment => {
-                let replicas = workloads.replicas(0) + usize::from(idx.is_multiple_of(2));
-                ("PATCH", workloads.deployment_path(0), json!({ "spec": { "replicas": replicas } }))
-            }
-            Operation::CreateEvent => ("POST", workloads.path(0, "events"), self.event(idx)),
-            Operation::CreateService => {
-                // A Service selects the application at its index modulo the number of applications.
-                // That application has to exist at both sizes.
-                let app = APP_OF_NEW_SERVICES.min(self.size(FACTOR).n_apps - 1);
-                let (path, service) =
-                    workloads.service((workloads.n_services + idx) * workloads.n_apps + app);
-                ("POST", path, service)
-            }
-            Operation::Create(object) => {
-                let (path, object) = object(workloads, workloads.n_services + idx);
-                ("POST", path, object)
-            }
-            Operation::RegisterNode => {
-                let node = self.n_nodes + idx;
-                return self.fleet.attach(node..node + 1, Link::Shared).await;
-            }
+            rows.extend(new_rows.iter().cloned());
+        }
+        Err(error) => progress.print(&format!("{error:#}")),
+    }
+    if keeps_objects {
+        return measured.map(drop);
+    }
+    let cleaning = async {
+        applications::delete_definitions(load).await?;
+        fleet.clean_up(load, slice::from_ref(&namespace)).await
+    };
+    let cleaned = progress.phase("cleaning up", cleaning).await;
+    measured.and(cleaned)
+}
+
+impl Stage {
+    fn n_operations(&self) -> usize {
+        match self {
+            Self::Applications(operations) => operations.len(),
+            Self::Owner(..) | Self::NodeInformer(_) => 1,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_operations_on_applications_share_a_stage() {
+        let sizes = |names: &[&str]| -> Vec<usize> {
+            let names: Vec<String> = names.iter().map(ToString::to_string).collect();
+            stages(&names).iter().map(Stage::n_operations).collect()
         };
-        send_with_retries(worker, method, &path, json_bytes(&body)).await?.check()
-    }
-
-    fn event(&self, idx: usize) -> Value {
-        let namespace = self.workloads.namespace(0);
-        json!({
-            "apiVersion": "v1", "kind": "Event", "metadata": { "name": format!("{PROBE}.{idx}") },
-            "involvedObject": { "apiVersion": "v1", "kind": "Pod", "namespace": namespace, "name": PROBE },
-            "type": "Normal", "reason": "Sampled", "message": "A sample of the growth benchmark",
-        })
+        assert_eq!(sizes(&[]), [9, 1, 1, 1, 1, 1]);
+        assert_eq!(sizes(&["job", "crd", "labels", "job"]), [2, 1]);
+        assert_eq!(sizes(&["informer"]), [1]);
     }
 }

@@ -6,6 +6,7 @@
 extern crate kontiki_io;
 
 pub use disk::syncs_per_s;
+pub use growth::operation_names;
 pub use params::{Bench, BenchParams, InProcess, Scale};
 pub use report::{Report, Results};
 pub use runtime::runtime;
@@ -23,12 +24,14 @@ mod grpc;
 mod heartbeat;
 mod idle;
 mod informer;
+mod job;
 mod list;
 mod load;
 mod memory;
 mod nodes;
 mod operations;
 mod overload;
+mod owners;
 mod params;
 mod pod_start;
 mod progress;
@@ -42,6 +45,7 @@ mod runtime;
 mod schedule;
 mod services;
 mod simulated;
+mod sites;
 mod task;
 mod transfer;
 mod update_status;
@@ -70,6 +74,7 @@ pub const BENCHES: &[Bench] = &[
     cluster::BENCH,
     election::BENCH,
     growth::BENCH,
+    job::BENCH,
 ];
 
 pub const IN_PROCESS: &[InProcess] = &[schedule::BENCH, services::BENCH];

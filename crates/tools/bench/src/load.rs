@@ -13,7 +13,7 @@ use futures::future::try_join_all;
 use kontiki_base::backoff::Backoff;
 use kontiki_base::retry::Policy;
 use kontiki_client::https::Response;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::operations::{Caller, RequestFn, Worker, run_callers, workers};
@@ -89,6 +89,16 @@ pub async fn send_with_retries(
     }
 }
 
+/// Sends a JSON body with [`send_with_retries`], and fails unless the request succeeds.
+pub async fn send_json(worker: &mut Worker, method: &str, path: &str, body: &Value) -> Result<()> {
+    send_with_retries(worker, method, path, json_bytes(body)).await?.check()
+}
+
+/// Reads an object or a list with [`send_with_retries`].
+pub async fn get_json(worker: &mut Worker, path: &str) -> Result<Value> {
+    send_with_retries(worker, "GET", path, Bytes::new()).await?.json()
+}
+
 /// Creates a namespace in which pods can be created, even if the server runs without controllers.
 pub async fn create_namespace(load: &BenchParams, name: &str) -> Result<()> {
     create_or_reuse(load, name).await?;
@@ -157,6 +167,6 @@ pub async fn owns_namespace(load: &BenchParams, name: &str) -> Result<bool> {
     Ok(found.code != 404 && !found.json()?["metadata"]["labels"][OWNER_LABEL].is_null())
 }
 
-pub fn json_bytes(value: &serde_json::Value) -> Bytes {
+pub fn json_bytes(value: &Value) -> Bytes {
     Bytes::from(serde_json::to_vec(value).expect("a JSON value can always be serialized"))
 }

@@ -140,6 +140,19 @@ pub struct Scale {
     pub services: Option<usize>,
     pub policies: Option<usize>,
     pub informers: Option<usize>,
+    pub daemon_sets: Option<usize>,
+    pub job_pods: Option<usize>,
+    pub stateful_pods: Option<usize>,
+    pub ingresses: Option<usize>,
+    pub watches_per_node: Option<usize>,
+    /// At least one.
+    pub watches_per_connection: Option<usize>,
+    /// The pods of one owner at the larger size of `growth`; at least one.
+    pub owner_pods: Option<usize>,
+    /// The pods among which `growth` starts a node's informer at the larger size; at least one.
+    pub informer_pods: Option<usize>,
+    /// The parallelism of the Job of `job`; at least one.
+    pub parallelism: Option<usize>,
     /// Seconds of steady load; at least one.
     pub duration_s: Option<usize>,
     /// How often each measured operation is repeated; at least once.
@@ -161,6 +174,8 @@ pub struct BenchParams {
     /// Whether the cluster benchmark skips measuring the memory per pod and per session, which
     /// involves long waits.
     pub skips_memory: bool,
+    /// The operations that the growth benchmark measures. If empty, it measures all of them.
+    pub operations: Vec<String>,
     pub namespace: String,
     /// Whether the clean-up is skipped.
     pub keeps_objects: bool,
@@ -174,6 +189,12 @@ impl BenchParams {
         self.processes.local.as_ref().with_context(|| {
             format!("the {bench} benchmark needs the --data-dir of a local cluster")
         })
+    }
+
+    /// Scales a size that suits `default_count` to the actual count, so that a small `--count` is
+    /// enough to make a run small.
+    pub(crate) fn in_proportion(&self, size: usize, default_count: usize) -> usize {
+        size.saturating_mul(self.count).div_ceil(default_count)
     }
 
     /// The collection path of a core resource in the benchmark's namespace.

@@ -7,6 +7,7 @@
 mod machine;
 mod pod;
 mod propagation;
+pub mod rest;
 mod session;
 mod socket;
 
@@ -128,11 +129,16 @@ pub fn raise_file_limit(n_connections: usize) -> Result<()> {
     let needed = n_connections.saturating_add(RESERVED_FILES) as u64;
     ensure!(
         needed <= limit,
-        "{n_connections} nodes need {needed} open files, but the hard limit is {limit}. Raise the \
-         limit with `ulimit -Hn`."
+        "{n_connections} connections of nodes and their watches need {needed} open files, but the \
+         hard limit is {limit}. Raise the limit with `ulimit -Hn`."
     );
     setrlimit(Resource::RLIMIT_NOFILE, limit, limit)
         .context("failed to raise the limit of open files")
+}
+
+/// A node's capacity, with room for an uneven spread of pods and for rollouts.
+fn pod_capacity(pods_per_node: usize) -> usize {
+    pods_per_node.saturating_mul(2).max(MIN_POD_CAPACITY)
 }
 
 /// Waits until the cluster has `n_pods` running pods.
@@ -165,7 +171,7 @@ impl Fleet {
             .domain_name(SERVER_NAME);
         let shared = Shared {
             owner: load.namespace.clone(),
-            max_pods: pods_per_node.saturating_mul(2).max(MIN_POD_CAPACITY),
+            max_pods: pod_capacity(pods_per_node),
             endpoints: replicas.all().iter().map(|it| it.endpoint().to_owned()).collect(),
             tls,
             channels: Mutex::default(),
@@ -287,15 +293,17 @@ impl Fleet {
         if let Err(error) = &results {
             progress.print(&format!("{error:#}"));
         }
-        let cleaning = async {
-            timeout(CLEAN_UP_TIMEOUT, self.clean_up(load, namespaces)).await.context("timed out")?
-        };
-        let cleaned = progress.phase("cleaning up", cleaning).await;
+        let cleaned = progress.phase("cleaning up", self.clean_up(load, namespaces)).await;
         Ok(results?.with_failure(cleaned.err().map(|error| format!("{error:#}"))))
     }
 
+    /// Removes the namespaces and the nodes, even if they are to be kept.
+    pub async fn clean_up(&self, load: &BenchParams, namespaces: &[String]) -> Result<()> {
+        timeout(CLEAN_UP_TIMEOUT, self.remove_all(load, namespaces)).await.context("timed out")?
+    }
+
     /// The nodes are deleted last, because they have to finish the deletions of their pods.
-    async fn clean_up(&self, load: &BenchParams, namespaces: &[String]) -> Result<()> {
+    async fn remove_all(&self, load: &BenchParams, namespaces: &[String]) -> Result<()> {
         self.set_behaviour(Behaviour::WithoutEvents);
         if self.has_real_links.load(Ordering::Relaxed) {
             let n_nodes = self.tasks.lock().len();

@@ -192,6 +192,23 @@ pub fn ports(app: usize) -> Value {
     json!([{ "name": "http", "containerPort": 8000 + app % 100 }])
 }
 
+/// A small pod without an owner.
+pub fn standalone_pod(name: &str, app: usize) -> Value {
+    let cpu = format!("{}m", 10 + app % 490);
+    json!({
+        "apiVersion": "v1", "kind": "Pod",
+        "metadata": { "name": name, "labels": labels(app) },
+        "spec": {
+            "terminationGracePeriodSeconds": 0,
+            "containers": [{
+                "name": "main",
+                "image": format!("registry.example/bench/app-{app}:1.0.0"),
+                "resources": { "requests": { "cpu": cpu, "memory": "64Mi" } },
+            }],
+        },
+    })
+}
+
 /// Image, variables, port and resources differ among applications. Some have a sidecar, volumes, or
 /// spread over zones.
 fn pod_spec(app: usize) -> Value {

@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use futures::future::OptionFuture;
 use kontiki_bench::{
     BENCHES, BenchParams, IN_PROCESS, InProcess, Processes, Report, Scale, named_process,
-    syncs_per_s,
+    operation_names, syncs_per_s,
 };
 use kontiki_client::https::Client;
 use kontiki_client::kubeconfig::KubeconfigArgs;
@@ -27,9 +27,9 @@ pub struct Args {
     /// 5000; overload: 200; raft and pod-start: 1]
     #[arg(long)]
     connections: Option<usize>,
-    /// Total number of operations. For list, memory, rollout, cluster, election and growth, this is
-    /// the number of pods. For idle, heartbeat and overload, it is the number of seconds. For
-    /// failover and transfer, it is the number of leader changes
+    /// Total number of operations. For list, memory, rollout, cluster, election, growth and job,
+    /// this is the number of pods. For idle, heartbeat and overload, it is the number of seconds.
+    /// For failover and transfer, it is the number of leader changes
     #[arg(long)]
     count: Option<usize>,
     /// Operations per second. The latency of an operation counts from the time when it is due
@@ -54,6 +54,15 @@ pub struct Args {
     /// shortens the set-up by several minutes
     #[arg(long)]
     skip_memory: bool,
+    /// For the benchmark `growth`: measure only these operations, separated by commas [default:
+    /// all]
+    #[arg(
+        long,
+        value_name = "NAMES",
+        value_delimiter = ',',
+        value_parser = clap::builder::PossibleValuesParser::new(operation_names())
+    )]
+    operations: Vec<String>,
     /// A directory on the servers' disk, whose sync rate is added to the report [default:
     /// --data-dir, if given]
     #[arg(long)]
@@ -74,8 +83,8 @@ pub struct Args {
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Sizes")]
 struct ScaleArgs {
-    /// Simulated nodes [default: cluster: 5000; election: one per 100 pods; growth: one per 30
-    /// pods; running, rollout and memory: none]
+    /// Simulated nodes [default: cluster: 5000; election: one per 100 pods; growth and job: one
+    /// per 30 pods; running, rollout and memory: none]
     #[arg(long, value_name = "N")]
     nodes: Option<NonZeroUsize>,
     /// Deployments that own the pods, for cluster and growth [default: one per 15 pods]
@@ -90,6 +99,36 @@ struct ScaleArgs {
     /// Protobuf informers of all pods, for cluster [default: 10]
     #[arg(long, value_name = "N")]
     informers: Option<usize>,
+    /// DaemonSets, for cluster [default: 3]
+    #[arg(long, value_name = "N")]
+    daemon_sets: Option<usize>,
+    /// Pods of a Job that finish during the rollouts, for cluster [default: 10000, in proportion to
+    /// --count]
+    #[arg(long, value_name = "N")]
+    job_pods: Option<usize>,
+    /// Pods of a StatefulSet, for cluster [default: 5000, in proportion to --count]
+    #[arg(long, value_name = "N")]
+    stateful_pods: Option<usize>,
+    /// Ingresses, each with its own certificate, for cluster [default: one per 5 Services]
+    #[arg(long, value_name = "N")]
+    ingresses: Option<usize>,
+    /// Watches of the add-ons on each node, for cluster [default: 6]
+    #[arg(long, value_name = "N")]
+    watches_per_node: Option<usize>,
+    /// How many of these watches share an HTTP/2 connection [default: 60]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=250))]
+    watches_per_connection: Option<u8>,
+    /// Pods of the large owner in growth. The small owner has a twentieth of them [default: 20000,
+    /// in proportion to --count]
+    #[arg(long, value_name = "N")]
+    owner_pods: Option<NonZeroUsize>,
+    /// Pods of the large cluster in which growth starts a node's informer. The small cluster has a
+    /// hundredth of them [default: 200000, in proportion to --count]
+    #[arg(long, value_name = "N")]
+    informer_pods: Option<NonZeroUsize>,
+    /// Pods that may run at the same time, for job [default: all]
+    #[arg(long, value_name = "N")]
+    parallelism: Option<NonZeroUsize>,
     /// Duration of the steady rollouts of cluster [default: 600]
     #[arg(long, value_name = "SECONDS")]
     duration: Option<NonZeroUsize>,
@@ -106,6 +145,15 @@ impl From<ScaleArgs> for Scale {
             services: args.services,
             policies: args.policies,
             informers: args.informers,
+            daemon_sets: args.daemon_sets,
+            job_pods: args.job_pods,
+            stateful_pods: args.stateful_pods,
+            ingresses: args.ingresses,
+            watches_per_node: args.watches_per_node,
+            watches_per_connection: args.watches_per_connection.map(usize::from),
+            owner_pods: args.owner_pods.map(NonZeroUsize::get),
+            informer_pods: args.informer_pods.map(NonZeroUsize::get),
+            parallelism: args.parallelism.map(NonZeroUsize::get),
             duration_s: args.duration.map(NonZeroUsize::get),
             samples: args.samples.map(NonZeroUsize::get),
         }
@@ -159,6 +207,7 @@ async fn against_cluster(args: Args) -> Result<Report> {
         scale: args.scale.into(),
         event_ttl: args.event_ttl,
         skips_memory: args.skip_memory,
+        operations: args.operations,
         namespace: args.namespace,
         keeps_objects: args.keep,
         processes: Processes { local, named: args.named },

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::rollouts::Rollouts;
 use super::{Cluster, read};
+use crate::nodes;
 use crate::progress::{Progress, wait_for};
 use crate::reconfigure::restart;
 use crate::replicas::Replica;
@@ -26,6 +27,7 @@ impl Cluster<'_> {
     ) -> Result<Row> {
         let leader = self.replicas.leader().await?;
         let process = Process::new(self.layout, &leader.process_name());
+        let nodes_before = nodes::sample(&self.load.client).await?;
         let recovering = async {
             tokio::select! {
                 never = rollouts.run() => match never {},
@@ -41,6 +43,8 @@ impl Cluster<'_> {
         let restart = progress.phase(&name, restart(leader, &process)).await;
         let mut row = row?;
         row.push(("restartSeconds", restart?.as_secs_f64()));
+        let health = nodes::sample(&self.load.client).await?.since(&nodes_before);
+        row.push(("lapsedNodes", health.n_lapsed as f64));
         Ok(row)
     }
 
@@ -48,18 +52,25 @@ impl Cluster<'_> {
         sleep(WARM_UP.min(self.duration)).await;
         let lost_sessions = &self.fleet.counters().n_lost_sessions;
         let n_lost = read(lost_sessions);
-        let n_relists = read(&self.informers.n_relists);
+        let n_relists = self.n_relists();
+        let n_watches = self.add_ons.n_open();
         let pid = process.pid().with_context(|| format!("{} is not running", process.name))?;
         let killed_at = Instant::now();
         kill(pid, Signal::SIGKILL)?;
-        self.fleet.wait_until_moved_from(leader.endpoint()).await?;
-        let elapsed = killed_at.elapsed();
+        let moving = async {
+            self.fleet.wait_until_moved_from(leader.endpoint()).await.map(|()| killed_at.elapsed())
+        };
+        let resuming = self.add_ons.wait_until_moved_from(leader.endpoint(), n_watches);
+        let (elapsed, watches) = tokio::join!(moving, resuming);
+        let elapsed = elapsed?;
         let has_exited = || async { Ok(u64::from(process.pid().is_none())) };
         wait_for("exited processes", 1, has_exited).await?;
         Ok(vec![
             ("allNodesSyncedSeconds", elapsed.as_secs_f64()),
             ("lostSessions", (read(lost_sessions) - n_lost) as f64),
-            ("relists", (read(&self.informers.n_relists) - n_relists) as f64),
+            ("relists", (self.n_relists() - n_relists) as f64),
+            ("watchesResumedSeconds", (watches.last_opened_at - killed_at).as_secs_f64()),
+            ("unresumedWatches", watches.n_missing as f64),
         ])
     }
 }

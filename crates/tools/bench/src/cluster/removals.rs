@@ -10,11 +10,11 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use futures::{StreamExt as _, stream};
 use kontiki_client::json::text;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::Cluster;
-use crate::load::{json_bytes, send_with_retries};
+use crate::load::send_json;
 use crate::operations::Worker;
 use crate::rollout::pod_spec;
 use crate::simulated::{CANARY_LABEL, Change, FAILING_LABEL, SAMPLE_TIMEOUT, node_name};
@@ -66,21 +66,21 @@ impl Cluster<'_> {
         let path = format!("{pods}/{name}");
 
         let added = propagation.begin(address, Change::Ready);
-        send(worker, "POST", &pods, &pod).await?;
+        send_json(worker, "POST", &pods, &pod).await?;
         if let Ok(Ok(())) = timeout(SAMPLE_TIMEOUT, added).await {
             let change = if idx.is_multiple_of(2) { Change::Deletion } else { Change::FailedProbe };
             let removed = propagation.begin(address, change);
             if change == Change::Deletion {
-                send(worker, "DELETE", &path, &json!({ "gracePeriodSeconds": 30 })).await?;
+                send_json(worker, "DELETE", &path, &json!({ "gracePeriodSeconds": 30 })).await?;
                 propagation.pod_stored(address);
             } else {
                 let patch = json!({ "metadata": { "labels": { FAILING_LABEL: "" } } });
-                send(worker, "PATCH", &path, &patch).await?;
+                send_json(worker, "PATCH", &path, &patch).await?;
             }
             // A sample that times out is counted as missed.
             let _ = timeout(SAMPLE_TIMEOUT, removed).await;
         }
-        send(worker, "DELETE", &path, &json!({ "gracePeriodSeconds": 0 })).await
+        send_json(worker, "DELETE", &path, &json!({ "gracePeriodSeconds": 0 })).await
     }
 
     /// Watches EndpointSlices, and records when the change of each measured endpoint was stored.
@@ -104,8 +104,4 @@ impl Cluster<'_> {
             self.fleet.propagation().slice_stored(str::from_utf8(&line)?);
         }
     }
-}
-
-async fn send(worker: &mut Worker, method: &str, path: &str, body: &Value) -> Result<()> {
-    send_with_retries(worker, method, path, json_bytes(body)).await?.check()
 }

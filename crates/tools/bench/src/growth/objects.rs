@@ -4,6 +4,7 @@
 use serde_json::{Value, json};
 
 use crate::load::OWNER_LABEL;
+use crate::sites;
 use crate::workloads::Workloads;
 
 pub const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
@@ -11,26 +12,11 @@ pub const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefin
 /// A TLS Secret of the size of a real certificate and key. The content is not a usable certificate,
 /// but the control plane distributes the Secret anyway.
 pub fn secret(workloads: &Workloads, idx: usize) -> (String, Value) {
-    let secret = json!({
-        "metadata": { "name": format!("site-{idx}") }, "type": "kubernetes.io/tls",
-        "stringData": { "tls.crt": "c".repeat(3000), "tls.key": "k".repeat(1700) },
-    });
-    (workloads.path(0, "secrets"), secret)
+    sites::secret(&workloads.namespace(0), idx, &"c".repeat(3000), &"k".repeat(1700))
 }
 
 pub fn ingress(workloads: &Workloads, idx: usize) -> (String, Value) {
-    let name = format!("site-{idx}");
-    let host = format!("site-{idx}.test");
-    let backend = json!({ "service": { "name": "service-0", "port": { "number": 80 } } });
-    let paths = json!([{ "path": "/", "pathType": "Prefix", "backend": backend }]);
-    let ingress = json!({
-        "metadata": { "name": name },
-        "spec": {
-            "tls": [{ "hosts": [host], "secretName": name }],
-            "rules": [{ "host": host, "http": { "paths": paths } }],
-        },
-    });
-    (format!("/apis/networking.k8s.io/v1/namespaces/{}/ingresses", workloads.namespace(0)), ingress)
+    sites::ingress(&workloads.namespace(0), idx, 0)
 }
 
 pub fn definition(workloads: &Workloads, idx: usize) -> (String, Value) {

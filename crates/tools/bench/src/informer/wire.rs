@@ -3,6 +3,8 @@
 
 /// Precedes the envelope of every object.
 const MAGIC: &[u8] = b"k8s\0";
+/// The annotation of the bookmark that follows the initial events of a watch.
+const INITIAL_EVENTS_END: &[u8] = b"k8s.io/initial-events-end";
 
 /// The metadata of a list.
 #[derive(Debug, PartialEq, Eq)]
@@ -17,6 +19,8 @@ pub enum WatchEvent<'a> {
     /// An object was added, modified or deleted at this revision.
     Change(&'a str),
     Bookmark(&'a str),
+    /// The bookmark that ends a streaming list.
+    InitialEventsEnd(&'a str),
     /// The code of a `Status`.
     Error(u64),
 }
@@ -36,6 +40,9 @@ pub fn watch_event(frame: &[u8]) -> Option<WatchEvent<'_>> {
     let revision = || string(field(object, 1)?, 6);
     Some(match string(frame, 1)? {
         "ERROR" => WatchEvent::Error(varint(&mut field(object, 6)?)?),
+        "BOOKMARK" if memchr::memmem::find(object, INITIAL_EVENTS_END).is_some() => {
+            WatchEvent::InitialEventsEnd(revision()?)
+        }
         "BOOKMARK" => WatchEvent::Bookmark(revision()?),
         _ => WatchEvent::Change(revision()?),
     })
@@ -109,11 +116,14 @@ mod tests {
             "apiVersion": "v1", "kind": "Pod",
             "metadata": { "name": "web", "uid": "u", "resourceVersion": "7" },
         });
+        let mut last = pod.clone();
+        last["metadata"]["annotations"] = json!({ "k8s.io/initial-events-end": "true" });
         let status =
             json!({ "apiVersion": "v1", "kind": "Status", "reason": "Expired", "code": 410 });
         for (frame, expected) in [
             (frame("MODIFIED", &pod), WatchEvent::Change("7")),
             (frame("BOOKMARK", &pod), WatchEvent::Bookmark("7")),
+            (frame("BOOKMARK", &last), WatchEvent::InitialEventsEnd("7")),
             (frame("ERROR", &status), WatchEvent::Error(410)),
         ] {
             assert_eq!(watch_event(&frame), Some(expected));

@@ -15,6 +15,11 @@ pub fn name(owner: &str, idx: usize) -> String {
     format!("{owner}-node-{idx}")
 }
 
+/// The inverse of [`name`].
+pub fn index(name: &str) -> Option<usize> {
+    name.rsplit_once("-node-")?.1.parse().ok()
+}
+
 pub fn address(idx: usize) -> Ipv4Addr {
     Ipv4Addr::from(FIRST_ADDRESS.wrapping_add(idx as u32))
 }

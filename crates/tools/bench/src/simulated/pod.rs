@@ -48,6 +48,8 @@ struct Metadata<'a> {
 struct Spec<'a> {
     #[serde(default)]
     service_account_name: &'a str,
+    #[serde(default)]
+    node_name: &'a str,
     #[serde(borrow)]
     containers: Vec<Container<'a>>,
 }
@@ -105,6 +107,18 @@ impl Pod<'_> {
         self.metadata.uid
     }
 
+    pub fn name(&self) -> &str {
+        self.metadata.name
+    }
+
+    pub fn node_name(&self) -> &str {
+        self.spec.node_name
+    }
+
+    pub fn address(&self) -> Option<&str> {
+        self.status.pod_ip
+    }
+
     pub fn is_behind_service(&self) -> bool {
         self.metadata.labels.contains_key(EXPOSED_LABEL)
     }
@@ -159,13 +173,34 @@ impl Reporter<'_> {
     }
 
     pub fn status(&self, pod: &Pod<'_>, action: Action, pod_ip: Option<&str>) -> PodStatusUpdate {
+        PodStatusUpdate {
+            namespace: pod.metadata.namespace.to_owned(),
+            name: pod.metadata.name.to_owned(),
+            uid: pod.metadata.uid.to_owned(),
+            status_json: json_bytes(&self.status_value(pod, action, pod_ip)),
+            terminated: action == Action::Stop,
+        }
+    }
+
+    /// The same status as a merge patch. Such a patch replaces all conditions, so it repeats the
+    /// scheduler's.
+    pub fn status_patch(&self, pod: &Pod<'_>, action: Action, pod_ip: Option<&str>) -> Bytes {
+        let mut status = self.status_value(pod, action, pod_ip);
+        if let Some(conditions) = status["conditions"].as_array_mut() {
+            conditions.push(self.condition("PodScheduled", true));
+        }
+        json_bytes(&json!({ "status": status }))
+    }
+
+    fn condition(&self, kind: &str, is_true: bool) -> Value {
+        let status = if is_true { "True" } else { "False" };
+        json!({ "type": kind, "status": status, "lastTransitionTime": self.now })
+    }
+
+    fn status_value(&self, pod: &Pod<'_>, action: Action, pod_ip: Option<&str>) -> Value {
         let now = self.now;
         let is_running = action != Action::Stop;
         let is_ready = action == Action::Start;
-        let condition = |kind: &str, is_true: bool| {
-            let status = if is_true { "True" } else { "False" };
-            json!({ "type": kind, "status": status, "lastTransitionTime": now })
-        };
         // Identifiers have the length of real ones.
         let id = pod.metadata.uid.replace('-', "").repeat(2);
         let container = |container: &Container<'_>| {
@@ -189,10 +224,10 @@ impl Reporter<'_> {
         let mut status = json!({
             "phase": if is_running { "Running" } else { "Succeeded" },
             "conditions": [
-                condition("PodReadyToStartContainers", is_running),
-                condition("Initialized", true),
-                condition("Ready", is_ready),
-                condition("ContainersReady", is_ready),
+                self.condition("PodReadyToStartContainers", is_running),
+                self.condition("Initialized", true),
+                self.condition("Ready", is_ready),
+                self.condition("ContainersReady", is_ready),
             ],
             "hostIP": host_ip,
             "hostIPs": [{ "ip": host_ip }],
@@ -203,13 +238,7 @@ impl Reporter<'_> {
             status["podIP"] = pod_ip.into();
             status["podIPs"] = json!([{ "ip": pod_ip }]);
         }
-        PodStatusUpdate {
-            namespace: pod.metadata.namespace.to_owned(),
-            name: pod.metadata.name.to_owned(),
-            uid: pod.metadata.uid.to_owned(),
-            status_json: json_bytes(&status),
-            terminated: !is_running,
-        }
+        status
     }
 
     fn event(&self, pod: &Pod<'_>, container: &str, reason: &str, message: &str) -> Bytes {
