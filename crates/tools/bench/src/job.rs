@@ -15,7 +15,7 @@ use crate::params::{Bench, BenchParams};
 use crate::progress::Progress;
 use crate::report::Results;
 use crate::simulated::rest::RestNodes;
-use crate::usage::CLIENT;
+use crate::usage::{CLIENT, Meter};
 
 /// `--count` is the number of completions.
 pub const BENCH: Bench =
@@ -25,6 +25,14 @@ const PODS_PER_NODE: usize = 30;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The benchmark fails if the Job's status does not change for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// A Job that has just completed.
+struct Run<'a> {
+    meter: Meter<'a>,
+    /// The servers' CPU time before the Job was created.
+    cpu_before: Duration,
+    elapsed: Duration,
+}
 
 async fn run_bench(load: &BenchParams) -> Result<Results> {
     let n_nodes = load.scale.nodes.unwrap_or(load.count.div_ceil(PODS_PER_NODE));
@@ -40,13 +48,15 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
         let measuring = async {
             progress.phase("waiting for the nodes", nodes.wait_until_schedulable()).await?;
             load.processes.wait_until_quiet().await;
-            progress.phase("running the Job", measure(load, n_nodes)).await
+            progress.phase("running the Job", run_job(load)).await
         };
-        tokio::select! {
+        let run = tokio::select! {
             Err(error) = nodes.renew_leases() => Err(error.context("failed to renew a Lease")),
             Err(error) = nodes.run_pods() => Err(error.context("failed to run the pods")),
-            results = measuring => results,
-        }
+            run = measuring => run,
+        }?;
+        // The nodes have stopped, because their Leases alone can keep servers from becoming quiet.
+        Ok(report(load, n_nodes, run).await)
     };
     let results: Result<Results> = results.await;
     if load.keeps_objects {
@@ -60,9 +70,11 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
     Ok(results?.with_failure(cleaned.err().map(|error| format!("{error:#}"))))
 }
 
-async fn measure(load: &BenchParams, n_nodes: usize) -> Result<Results> {
-    let n_pods = load.count;
-    let parallelism = load.scale.parallelism.unwrap_or(n_pods);
+fn parallelism(load: &BenchParams) -> usize {
+    load.scale.parallelism.unwrap_or(load.count)
+}
+
+async fn run_job(load: &BenchParams) -> Result<Run<'_>> {
     let job = Owner {
         kind: Kind::Job,
         namespace: load.namespace.clone(),
@@ -74,22 +86,28 @@ async fn measure(load: &BenchParams, n_nodes: usize) -> Result<Results> {
     let meter = load.processes.meter();
     let cpu_before = load.processes.server_cpu();
     let started = Instant::now();
-    job.create(&mut worker, parallelism, n_pods).await?;
+    job.create(&mut worker, parallelism(load), load.count).await?;
     wait_until_complete(&mut worker, &job).await?;
-    let seconds = started.elapsed().as_secs_f64();
+    Ok(Run { meter, cpu_before, elapsed: started.elapsed() })
+}
+
+async fn report(load: &BenchParams, n_nodes: usize, run: Run<'_>) -> Results {
+    let Run { meter, cpu_before, elapsed } = run;
+    let n_pods = load.count;
+    let seconds = elapsed.as_secs_f64();
     // Work that the servers have put off, such as writing Events, is part of the Job's cost.
     load.processes.wait_until_quiet().await;
     let cpu_s = load.processes.server_cpu().saturating_sub(cpu_before).as_secs_f64();
     let row = vec![
         ("pods", n_pods as f64),
-        ("parallelism", parallelism as f64),
+        ("parallelism", parallelism(load) as f64),
         ("nodes", n_nodes as f64),
         ("seconds", seconds),
         ("podsPerSecond", n_pods as f64 / seconds),
     ];
     let results = meter.finish(n_pods).with("creation to completion", row);
     if load.processes.check().is_err() {
-        return Ok(results);
+        return results;
     }
     let sum = |key| results.sum(key, |name| name != CLIENT);
     let row = vec![
@@ -98,7 +116,7 @@ async fn measure(load: &BenchParams, n_nodes: usize) -> Result<Results> {
         ("residentBytes", sum("residentBytes")),
         ("peakGrowthBytes", sum("peakGrowthBytes")),
     ];
-    Ok(results.with("all servers", row))
+    results.with("all servers", row)
 }
 
 async fn wait_until_complete(worker: &mut Worker, job: &Owner) -> Result<()> {
