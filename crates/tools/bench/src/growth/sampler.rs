@@ -18,6 +18,11 @@ use crate::usage::Processes;
 /// together.
 pub const PAUSE: Duration = Duration::from_millis(60);
 
+/// The servers count as idle once their usage in one window is at least this fraction of that in the
+/// window before. Leftover work that was taken for idle usage would make an operation look cheap.
+const STEADY_FRACTION: f64 = 0.7;
+const MAX_IDLE_WINDOWS: usize = 8;
+
 /// The cost of one operation, in milliseconds.
 #[derive(Debug)]
 pub struct Cost {
@@ -26,6 +31,15 @@ pub struct Cost {
     idle_ms: f64,
     p50_ms: f64,
     n_samples: usize,
+}
+
+/// The servers' steady usage while nothing happens.
+struct Idle {
+    /// The share of a core.
+    share: f64,
+    since: Instant,
+    /// The CPU time that the servers had used at that moment.
+    cpu_before: Duration,
 }
 
 /// Measures operations in a cluster of one size.
@@ -40,8 +54,9 @@ impl<'a> Sampler<'a> {
     /// Waits until the servers are quiet, and measures their idle usage.
     pub async fn new(processes: &'a Processes, n_samples: usize) -> Self {
         processes.wait_until_quiet().await;
-        let idle_window = PAUSE * n_samples as u32 / 2;
-        Self { processes, idle_window, idle_share: idle_share(processes, idle_window).await }
+        let idle_window = PAUSE * n_samples as u32 / 4;
+        let idle = wait_until_idle(idle_window, || processes.server_cpu()).await;
+        Self { processes, idle_window, idle_share: idle.share }
     }
 
     /// Performs an operation once for each of the indexes, with a pause after each.
@@ -80,11 +95,10 @@ impl<'a> Sampler<'a> {
             }
         }
         processes.wait_until_quiet().await;
-        let used = processes.server_cpu().saturating_sub(before);
-        let elapsed = started.elapsed();
-        let later_share = idle_share(processes, self.idle_window).await;
-        let idle = elapsed.mul_f64(self.idle_share.midpoint(later_share));
-        self.idle_share = later_share;
+        let after = wait_until_idle(self.idle_window, || processes.server_cpu()).await;
+        let used = after.cpu_before.saturating_sub(before);
+        let idle = (after.since - started).mul_f64(self.idle_share.midpoint(after.share));
+        self.idle_share = after.share;
         let ms_each = |time: Duration| time.as_secs_f64() * 1e3 / n_samples as f64;
         latencies.sort_unstable();
         Ok(Cost {
@@ -96,12 +110,25 @@ impl<'a> Sampler<'a> {
     }
 }
 
-/// The share of a core that the servers use while nothing happens.
-async fn idle_share(processes: &Processes, window: Duration) -> f64 {
-    let started = Instant::now();
-    let before = processes.server_cpu();
-    sleep(window).await;
-    processes.server_cpu().saturating_sub(before).div_duration_f64(started.elapsed())
+/// Waits until the usage stops falling, and returns that of the last two windows.
+async fn wait_until_idle(window: Duration, server_cpu: impl Fn() -> Duration) -> Idle {
+    let server_cpu = &server_cpu;
+    let measure = || async move {
+        let since = Instant::now();
+        let cpu_before = server_cpu();
+        sleep(window).await;
+        let share = server_cpu().saturating_sub(cpu_before).div_duration_f64(since.elapsed());
+        Idle { share, since, cpu_before }
+    };
+    let mut earlier = measure().await;
+    for _ in 1..MAX_IDLE_WINDOWS {
+        let later = measure().await;
+        if later.share >= STEADY_FRACTION * earlier.share {
+            return Idle { share: earlier.share.midpoint(later.share), ..earlier };
+        }
+        earlier = later;
+    }
+    earlier
 }
 
 /// Compares the costs of an operation at the two sizes.
@@ -118,4 +145,23 @@ pub fn compare(small: &Cost, large: &Cost) -> Row {
         ("p50Ratio", large.p50_ms / small.p50_ms),
         ("largeIdleMs", large.idle_ms),
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn leftover_work_is_not_taken_for_idle_usage() {
+        let started = Instant::now();
+        // The servers always use a hundredth of a core, and a fifth more in the first second.
+        let server_cpu = || {
+            let elapsed = started.elapsed();
+            elapsed / 100 + elapsed.min(Duration::from_secs(1)) / 5
+        };
+        let idle = wait_until_idle(Duration::from_secs(1), server_cpu).await;
+        assert_eq!((idle.since - started).as_secs(), 1);
+        assert_eq!(idle.cpu_before.as_millis(), 210);
+        assert!((idle.share - 0.01).abs() < 1e-6, "{}", idle.share);
+    }
 }
