@@ -81,11 +81,17 @@ END
     "$PEER_BIN/etcd" --version
 }
 
-# Adds Kubernetes' controllers to the cluster in a folder of start_kubernetes.
+# Adds Kubernetes' controllers to the cluster in a folder of start_kubernetes: FOLDER [FLAG...]
 start_kubernetes_controllers() {
     "$PEER_BIN/kube-controller-manager" --kubeconfig "$1/kubeconfig" --leader-elect=false --secure-port 0 \
         --root-ca-file "$1/apiserver.crt" --service-account-private-key-file "$1/accounts.key" \
-        --kube-api-qps 200 >"$1/kube-controller-manager.log" 2>&1 &
+        --kube-api-qps 200 "${@:2}" >"$1/kube-controller-manager.log" 2>&1 &
+    kubernetes_pids+=($!)
+}
+
+# Adds Kubernetes' scheduler in the same way: FOLDER [FLAG...]
+start_kubernetes_scheduler() {
+    "$PEER_BIN/kube-scheduler" --kubeconfig "$1/kubeconfig" --leader-elect=false --secure-port 0 "${@:2}" >"$1/kube-scheduler.log" 2>&1 &
     kubernetes_pids+=($!)
 }
 
@@ -94,4 +100,5 @@ stop_kubernetes() {
     [ ${#kubernetes_pids[@]} != 0 ] || return 0
     kill -KILL "${kubernetes_pids[@]}" 2>/dev/null || true
     wait "${kubernetes_pids[@]}" 2>/dev/null || true
+    kubernetes_pids=()
 }
