@@ -67,7 +67,8 @@ pub struct AddOns<'a> {
 
 /// The outcome of a wait for watches.
 pub struct Opened {
-    pub last_opened_at: Instant,
+    /// When the last watch opened, or the wait was given up.
+    pub ended_at: Instant,
     pub n_missing: u64,
 }
 
@@ -275,7 +276,7 @@ async fn wait_until_open(target: u64, n_open: impl Fn() -> u64) -> Opened {
             last_opened_at = Instant::now();
         }
     }
-    Opened { last_opened_at, n_missing: target.saturating_sub(most) }
+    Opened { ended_at: Instant::now(), n_missing: target.saturating_sub(most) }
 }
 
 #[cfg(test)]
@@ -283,11 +284,11 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn wait_for_refused_watches_ends_and_reports_the_last_progress() {
+    async fn wait_for_refused_watches_ends_after_the_last_progress() {
         let started = Instant::now();
         let opened = wait_until_open(10, || started.elapsed().as_secs().min(3)).await;
         assert_eq!(opened.n_missing, 7);
-        assert_eq!((opened.last_opened_at - started).as_secs(), 3);
+        assert_eq!(opened.ended_at - started, Duration::from_secs(3) + PATIENCE);
         assert_eq!(wait_until_open(10, || 10).await.n_missing, 0);
     }
 }

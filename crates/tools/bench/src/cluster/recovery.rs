@@ -69,7 +69,7 @@ impl Cluster<'_> {
             ("allNodesSyncedSeconds", elapsed.as_secs_f64()),
             ("lostSessions", (read(lost_sessions) - n_lost) as f64),
             ("relists", (self.n_relists() - n_relists) as f64),
-            ("watchesResumedSeconds", (watches.last_opened_at - killed_at).as_secs_f64()),
+            ("watchesResumedSeconds", (watches.ended_at - killed_at).as_secs_f64()),
             ("unresumedWatches", watches.n_missing as f64),
         ])
     }
