@@ -8,13 +8,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kontiki_base::resources::{ENDPOINT_SLICES, NETWORK_POLICIES, NODES, ResourceId, SERVICES};
 use kontiki_internal_proto::node::change::Content;
-use kontiki_internal_proto::node::{Change, FeedRequest, PolicyPatch};
+use kontiki_internal_proto::node::{CachedDigests, Change, FeedRequest, PolicyPatch};
 use kontiki_proto::node::{
     AssignmentChange, FeedObject, FeedPatch, FeedPosition, FeedSlice, FeedUpdate,
 };
 use prost::Message as _;
 
 use crate::compression::update_in;
+use crate::own_objects::OwnObjects;
+use crate::routes::RouteCache;
 use crate::{CompactSlice, Error, patch};
 
 /// Namespace and name.
@@ -24,8 +26,8 @@ type Name = (String, String);
 #[derive(Debug, Default)]
 pub struct FeedCache {
     shared: SharedObjects,
-    /// The JSON of NetworkPolicies, to which patches apply.
-    policies: BTreeMap<Name, Bytes>,
+    own: OwnObjects,
+    routes: RouteCache,
 }
 
 /// The objects that an assignment creates, updates or removes.
@@ -64,6 +66,11 @@ impl FeedCache {
         FeedRequest { position: self.shared.position, accepts_compression: true }
     }
 
+    /// The digests with which the next session resumes the routes and the node's own objects.
+    pub fn digests(&self) -> CachedDigests {
+        CachedDigests { route_buckets: self.routes.digests.to_vec(), objects: self.own.digests() }
+    }
+
     /// Applies an assignment. The parts of a complete one must have been joined; its result
     /// contains all objects, even after a resume. An error empties the cache.
     pub fn apply(&mut self, complete: bool, changes: Vec<Change>) -> Result<ChangedObjects, Error> {
@@ -75,14 +82,19 @@ impl FeedCache {
     }
 
     fn try_apply(&mut self, complete: bool, changes: Vec<Change>) -> Result<ChangedObjects, Error> {
+        // A complete assignment drops these, except for what it explicitly keeps.
+        let mut previous_own = OwnObjects::default();
+        let mut previous_routes = None;
         if complete {
-            self.policies.clear();
+            previous_own = std::mem::take(&mut self.own);
+            previous_routes = Some(std::mem::take(&mut self.routes));
             // The replica sends whole objects instead of the compact feed.
             if !changes.iter().any(|it| matches!(it.content, Some(Content::FeedUpdate(_)))) {
                 self.shared = SharedObjects::default();
             }
         }
         let mut changed = ChangedObjects::default();
+        let mut changed_routes = Vec::new();
         let mut is_consistent = false;
         for change in changes {
             if let Some(update) = update_in(&change)? {
@@ -94,18 +106,28 @@ impl FeedCache {
             let object = match change.content {
                 Some(Content::Object(object)) => object,
                 Some(Content::PolicyPatch(policy)) => self.patched_policy(policy)?,
+                Some(Content::KeptObject(object)) => with_kept_json(object, &previous_own)?,
+                Some(Content::KeptRoutes(_)) => {
+                    if let Some(previous) = previous_routes.take() {
+                        self.routes = previous.resumed();
+                    }
+                    continue;
+                }
+                Some(Content::RouteUpdate(update)) => {
+                    self.routes.apply(update, &mut changed_routes)?;
+                    continue;
+                }
                 // Unknown content of a newer replica.
                 _ => continue,
             };
-            if object.resource == NETWORK_POLICIES.as_str() {
-                let name = (object.namespace.clone(), object.name.clone());
-                set(&mut self.policies, name, object.object_json.clone());
-            }
+            self.own.record(&object);
             changed.push(object);
         }
         if complete {
             self.shared.pending = self.shared.everything();
+            changed_routes = self.routes.objects().cloned().collect();
         }
+        changed.objects.append(&mut changed_routes);
         if complete || is_consistent {
             self.shared.pass_on_pending(&mut changed);
         }
@@ -114,12 +136,20 @@ impl FeedCache {
 
     fn patched_policy(&self, policy: PolicyPatch) -> Result<AssignmentChange, Error> {
         let edits = FeedPatch::decode(policy.patch)?;
-        let name = (policy.namespace, policy.name);
-        let Some(json) = self.policies.get(&name).and_then(|old| patch::apply(old, &edits)) else {
-            return Err(mismatch(name));
+        let object = object_change(NETWORK_POLICIES, (policy.namespace, policy.name), None);
+        let Some(json) = self.own.json(&object).and_then(|old| patch::apply(old, &edits)) else {
+            return Err(mismatch((object.namespace, object.name)));
         };
-        let whole = object_change(NETWORK_POLICIES, name, Some(json.into()));
-        Ok(AssignmentChange { uid: policy.uid, revision: policy.revision, ..whole })
+        let object_json = json.into();
+        Ok(AssignmentChange { uid: policy.uid, revision: policy.revision, object_json, ..object })
+    }
+}
+
+/// Completes an object that the replica has sent without its JSON.
+fn with_kept_json(object: AssignmentChange, kept: &OwnObjects) -> Result<AssignmentChange, Error> {
+    match kept.json(&object) {
+        Some(json) => Ok(AssignmentChange { object_json: json.clone(), ..object }),
+        None => Err(mismatch((object.namespace, object.name))),
     }
 }
 
@@ -279,6 +309,15 @@ mod tests {
         let mut cache = cache_with_a_node();
         let update = FeedUpdate { slices: vec![FeedSlice::default()], ..FeedUpdate::default() };
         let outcome = cache.apply(false, carrying(&update));
+        assert!(matches!(outcome, Err(Error::Mismatch { .. })));
+        assert_eq!(cache.request().position, None);
+    }
+
+    #[test]
+    fn kept_object_that_the_node_lacks_prevents_a_resume() {
+        let mut cache = cache_with_a_node();
+        let kept = Content::KeptObject(AssignmentChange::default());
+        let outcome = cache.apply(true, vec![kept.into()]);
         assert!(matches!(outcome, Err(Error::Mismatch { .. })));
         assert_eq!(cache.request().position, None);
     }

@@ -9,7 +9,7 @@ use lz4_flex::block;
 
 use crate::Error;
 
-/// Compresses an encoded `FeedUpdate`, which must have no reset and no position.
+/// Compresses encoded `RouteObjects`, or an encoded `FeedUpdate` that has no reset and no position.
 pub fn compress(update: &[u8]) -> Bytes {
     block::compress_prepend_size(update).into_boxed_slice().into()
 }
@@ -26,7 +26,7 @@ pub(crate) fn update_in(change: &Change) -> Result<Option<Bytes>, Error> {
     }
 }
 
-fn decompress(content: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn decompress(content: &[u8]) -> Option<Vec<u8>> {
     let (size, compressed) = content.split_first_chunk()?;
     let size_bytes = u32::from_le_bytes(*size) as usize;
     if size_bytes > RPC_MESSAGE_BYTES {

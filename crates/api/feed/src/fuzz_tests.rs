@@ -9,7 +9,10 @@ use bytes::Bytes;
 use kontiki_base::fuzz;
 use kontiki_base::resources::{ENDPOINT_SLICES, NETWORK_POLICIES, ResourceId};
 use kontiki_internal_proto::node::change::Content;
-use kontiki_internal_proto::node::{Assignment, Change, PolicyPatch};
+use kontiki_internal_proto::node::{
+    Assignment, BucketDigest, Change, KeptRoutes, PolicyPatch, RouteObject, RouteObjects,
+    RouteUpdate,
+};
 use kontiki_proto::node::{AssignmentChange, FeedObject, FeedPosition, FeedSlice, FeedUpdate};
 use prost::Message as _;
 
@@ -130,6 +133,44 @@ fn damaged_compressed_update_is_rejected_or_read_like_its_content() {
         let content = compression::update_in(&change).ok().flatten();
         let expected = content.and_then(|update| read(&updates[0], plain(&update)));
         assert_eq!(read(&updates[0], vec![change]), expected);
+    });
+}
+
+/// Applies an update of routes to a node that has the route `web`. Unless the node rejects the
+/// update, a resume must give the same state.
+fn check_route_update(first: &RouteUpdate, update: RouteUpdate) {
+    let carrying = |update| vec![Change::from(Content::RouteUpdate(update))];
+    let mut cache = FeedCache::default();
+    let known = Known::default().with(cache.apply(true, carrying(first.clone())).unwrap());
+    let Ok(changed) = cache.apply(false, carrying(update)) else {
+        assert!(cache.digests().route_buckets.is_empty());
+        return;
+    };
+    let known = known.with(changed);
+    let kept = cache.apply(true, vec![Content::KeptRoutes(KeptRoutes {}).into()]).unwrap();
+    // A damaged update may put an object into a second bucket, and the other copy then remains.
+    let resumed = Known::default().with(kept);
+    assert!(known.objects.keys().all(|key| resumed.objects.contains_key(key)));
+}
+
+#[test]
+fn damaged_route_update_is_rejected_or_can_be_resumed() {
+    let object_json = Bytes::from("{}");
+    let change = AssignmentChange { name: "web".into(), object_json, ..Default::default() };
+    let objects = RouteObjects { objects: vec![RouteObject { bucket: 3, change: Some(change) }] };
+    let objects = objects.encode_to_vec();
+    let first = RouteUpdate {
+        reset_buckets: vec![3],
+        objects: compress(&objects),
+        digests: vec![BucketDigest { bucket: 3, digest: 7 }],
+    };
+    fuzz::run(&[objects], fuzz::BYTES, ROUNDS, |input| {
+        check_route_update(&first, RouteUpdate { objects: compress(input), ..first.clone() });
+    });
+    fuzz::run(&[first.encode_to_vec()], fuzz::BYTES, ROUNDS, |input| {
+        if let Ok(update) = RouteUpdate::decode(input) {
+            check_route_update(&first, update);
+        }
     });
 }
 

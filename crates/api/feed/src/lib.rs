@@ -1,14 +1,17 @@
 //! The compact feed of Services, EndpointSlices, Nodes and NetworkPolicies to nodes (`feed.proto`),
-//! and how a node reads it. [`FeedCache`] keeps its content; [`ProgressTracker`] only follows its
-//! progress, for simulated nodes.
+//! the buckets of routes and certificates, and how a node reads and resumes both. [`FeedCache`]
+//! keeps their content; [`ProgressTracker`] only follows their progress, for simulated nodes.
 //!
 //! Not here: I/O, and the sender's side, which is in `kontiki-dispatcher`.
 
 mod cache;
 mod compression;
+pub mod digest;
 #[cfg(test)]
 mod fuzz_tests;
+mod own_objects;
 pub mod patch;
+mod routes;
 mod slice;
 mod tracker;
 
@@ -32,6 +35,8 @@ pub enum Error {
     Malformed(#[from] prost::DecodeError),
     #[error("failed to decompress a message of the feed")]
     Corrupt,
+    #[error("received routes in bucket {0}, but this agent keeps at most {max}", max = routes::MAX_BUCKETS)]
+    UnknownBucket(u32),
     #[error(
         "cannot apply a change to {namespace}/{name}, because the change does not match the \
          version that this node has"

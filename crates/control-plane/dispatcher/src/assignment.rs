@@ -4,6 +4,7 @@
 
 pub(crate) mod feed;
 pub(crate) mod ingress;
+pub(crate) mod kept;
 mod local_volumes;
 pub(crate) mod network_policies;
 pub(crate) mod node_settings;
@@ -24,6 +25,7 @@ use kontiki_base::resources::{
     NAMESPACES, NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS, ResourceId, SECRETS,
 };
 use kontiki_internal_proto::node::Change;
+use kontiki_internal_proto::node::change::Content;
 use kontiki_proto::node::AssignmentChange;
 use kontiki_state::{Interest, Key, Object, Revision, Snapshot, Store, Subscription, Waker};
 use prost::Message as _;
@@ -35,10 +37,16 @@ use crate::assignment::references::References;
 /// The size of the parts of a complete assignment and of the feed. Most parts then fit into one
 /// HTTP/2 frame and one TLS record.
 pub(crate) const PART_BYTES: usize = if cfg!(test) { 4 << 10 } else { 15 << 10 };
-/// The size beyond which the pods of an incremental assignment go into further messages.
-const POD_MESSAGE_BYTES: usize = 16 << 10;
-/// The size limit for other changes, well below gRPC's. Routes and policies that replace each other
-/// should arrive together.
+/// The size of a part before it is compressed.
+const UNCOMPRESSED_PART_BYTES: usize = 2 * PART_BYTES;
+/// The largest object that is sent. It leaves room for the other fields of its message, and for
+/// what LZ4 adds to data that it cannot compress.
+pub(crate) const MAX_CHANGE_BYTES: usize = kontiki_base::limits::RPC_MESSAGE_BYTES - (64 << 10);
+/// The size beyond which the pods and route updates of an incremental assignment go into further
+/// messages.
+const SMALL_MESSAGE_BYTES: usize = 16 << 10;
+/// The size limit for other changes, well below gRPC's. Whole routes and policies that replace each
+/// other should arrive together.
 const MESSAGE_BYTES: usize = kontiki_base::limits::RPC_MESSAGE_BYTES / 2;
 
 /// A store waker that notifies `changed`.
@@ -280,8 +288,11 @@ pub(crate) fn take_message(changes: &mut VecDeque<Change>) -> Vec<Change> {
     let fitting = changes.iter().take_while(|change| {
         let is_first = n_bytes == 0;
         n_bytes += change.encoded_len();
-        let is_pod = change.object().is_some_and(is_pod_update);
-        let limit = if is_pod { POD_MESSAGE_BYTES } else { MESSAGE_BYTES };
+        let limit = match &change.content {
+            Some(Content::Object(object)) if is_pod_update(object) => SMALL_MESSAGE_BYTES,
+            Some(Content::RouteUpdate(_)) => SMALL_MESSAGE_BYTES,
+            _ => MESSAGE_BYTES,
+        };
         is_first || n_bytes <= limit
     });
     let n_changes = fitting.count();
@@ -302,10 +313,10 @@ mod tests {
         };
         let mut changes = VecDeque::from([
             change(SECRETS, MESSAGE_BYTES),
-            change(SECRETS, POD_MESSAGE_BYTES),
-            change(SECRETS, POD_MESSAGE_BYTES),
+            change(SECRETS, SMALL_MESSAGE_BYTES),
+            change(SECRETS, SMALL_MESSAGE_BYTES),
         ]);
-        changes.extend(vec![change(PODS, POD_MESSAGE_BYTES / 3); 3]);
+        changes.extend(vec![change(PODS, SMALL_MESSAGE_BYTES / 3); 3]);
         let sizes = [(); 5].map(|()| take_message(&mut changes).len());
         assert_eq!(sizes, [1, 2, 2, 1, 0]);
     }

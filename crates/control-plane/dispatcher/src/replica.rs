@@ -75,9 +75,11 @@ impl ReplicaState {
         let backend = Arc::new(backend);
         let store = backend.store();
         let policies = network_policies::start(store.clone());
+        let routes = IngressRoutes::start(store.clone());
+        let history_id = backend.history_id();
         Self {
-            feed: Feed::start(store.clone(), &backend.history_id(), policies.clone()),
-            routes: IngressRoutes::start(store.clone()),
+            feed: Feed::start(store.clone(), &history_id, policies.clone(), Arc::clone(&routes)),
+            routes,
             patches: PatchCache::default(),
             policies,
             peers: backend.clone(),

@@ -238,14 +238,20 @@ impl Agent {
     pub(crate) async fn start(dispatcher: &Dispatcher, node: &str) -> (Self, Assignment) {
         let mut agent = Self::hello(dispatcher, node, node).await;
         assert!(matches!(agent.next().await, Ok(ToAgent::Welcome(_))));
-        let mut complete = agent.assignment().await;
+        let complete = agent.complete_assignment().await;
+        (agent, complete)
+    }
+
+    /// Reads a complete assignment, and joins its parts.
+    pub(crate) async fn complete_assignment(&mut self) -> Assignment {
+        let mut complete = self.assignment().await;
         assert!(complete.complete);
         while complete.more {
-            let part = agent.assignment().await;
+            let part = self.assignment().await;
             complete.changes.extend(part.changes);
             complete.more = part.more;
         }
-        (agent, complete)
+        complete
     }
 
     pub(crate) async fn send(&mut self, message: ToServer) {
@@ -301,7 +307,8 @@ pub(crate) fn hello(node_name: &str, boot_id: &str) -> Hello {
     }
 }
 
-/// `resource/name` of each object, with `-` before removals; `patch/name` or `feed` for the rest.
+/// `resource/name` of each object, with `-` before removals; `patch/name`, `kept/name`, `routes` or
+/// `feed` for the rest.
 pub(crate) fn names(assignment: &Assignment) -> Vec<String> {
     let name = |change: &Change| match change.content.as_ref().unwrap() {
         Content::Object(object) => {
@@ -310,6 +317,9 @@ pub(crate) fn names(assignment: &Assignment) -> Vec<String> {
         }
         Content::PolicyPatch(policy) => format!("patch/{}", policy.name),
         Content::FeedUpdate(_) | Content::CompressedFeedUpdate(_) => "feed".to_owned(),
+        Content::KeptObject(object) => format!("kept/{}", object.name),
+        Content::KeptRoutes(_) => "kept/routes".to_owned(),
+        Content::RouteUpdate(_) => "routes".to_owned(),
     };
     assignment.changes.iter().map(name).collect()
 }

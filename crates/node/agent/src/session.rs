@@ -12,6 +12,8 @@
 pub(crate) mod assignments;
 pub(crate) mod link;
 mod stall;
+#[cfg(test)]
+mod tests;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -78,9 +80,10 @@ pub async fn fetch_cluster_id(
             let channel = server.channel.clone();
             let activity = server.activity.clone();
             let welcome = async {
-                let feed = FeedCache::default().request();
+                let feed = FeedCache::default();
                 let mut link =
-                    Link::open(setup, channel, activity, status, &health, Vec::new(), feed).await?;
+                    Link::open(setup, channel, activity, status, &health, Vec::new(), &feed)
+                        .await?;
                 let welcome = tokio::time::timeout(WELCOME_TIMEOUT, link.welcome()).await;
                 welcome.unwrap_or(Err(SessionEnd::TimedOut))
             };
@@ -110,19 +113,7 @@ pub async fn run(
     network_changed: Arc<Notify>,
     neighbours: watch::Receiver<NeighbourReport>,
 ) -> Result<(), Error> {
-    let mut runner = SessionRunner {
-        neighbours,
-        setup,
-        stall: StallDetector::new(deps.status.assignments_stall.clone()),
-        deps,
-        pods: Arc::clone(pods),
-        network_changed,
-        tasks: Vec::new(),
-        assignments: Assignments::default(),
-        feed: FeedCache::default(),
-        heartbeat_period: Duration::ZERO,
-        backoff: RECONNECT,
-    };
+    let mut runner = SessionRunner::new(setup, deps, pods, network_changed, neighbours);
     loop {
         let end = match Server::connect(setup).await {
             Ok(server) => {
@@ -193,7 +184,29 @@ fn heartbeat_period(period_ms: u32) -> Duration {
     Duration::from_millis(u64::from(period_ms.max(100)))
 }
 
-impl SessionRunner<'_> {
+impl<'a> SessionRunner<'a> {
+    fn new(
+        setup: &'a Setup,
+        deps: SessionDeps,
+        pods: &Arc<PodManager>,
+        network_changed: Arc<Notify>,
+        neighbours: watch::Receiver<NeighbourReport>,
+    ) -> Self {
+        Self {
+            neighbours,
+            setup,
+            stall: StallDetector::new(deps.status.assignments_stall.clone()),
+            deps,
+            pods: Arc::clone(pods),
+            network_changed,
+            tasks: Vec::new(),
+            assignments: Assignments::default(),
+            feed: FeedCache::default(),
+            heartbeat_period: Duration::ZERO,
+            backoff: RECONNECT,
+        }
+    }
+
     async fn session(
         &mut self,
         server: &str,
@@ -203,7 +216,7 @@ impl SessionRunner<'_> {
         let health = self.deps.status.initial_health().await;
         let running = self.pods.running_uids();
         let status = &self.deps.status;
-        let feed = self.feed.request();
+        let feed = &self.feed;
         let mut link =
             Link::open(self.setup, channel, activity, status, &health, running, feed).await?;
         let welcome = tokio::time::timeout(WELCOME_TIMEOUT, link.welcome())
@@ -218,7 +231,6 @@ impl SessionRunner<'_> {
             }));
         }
         self.setup.replicas.set_members(&welcome.server_endpoints);
-        self.backoff.reset();
         self.heartbeat_period = heartbeat_period(welcome.heartbeat_period_ms);
         deps.network.set_settings(ClusterSettings::from_welcome(&welcome));
         self.assignments = Assignments::default();
@@ -360,6 +372,7 @@ impl SessionRunner<'_> {
     /// nodes, and forgets all routes. Local volumes are kept.
     async fn retire(&mut self) {
         tracing::warn!("this node has been retired; stopping its pods");
+        self.feed = FeedCache::default();
         self.pods.assigned(self.deps.cache.apply_assignment(true, ChangedObjects::default()));
         self.deps.traffic.changed.notify_one();
         if let Err(error) = self.pods.sweep().await {
@@ -369,6 +382,9 @@ impl SessionRunner<'_> {
 
     /// After a complete assignment, stops the containers that do not belong on this node.
     fn after_complete(&mut self) {
+        // Not at the Welcome: a replica that is too busy to finish assignments would otherwise get
+        // ever more sessions.
+        self.backoff.reset();
         self.stall.complete_assignment_arrived();
         self.deps.traffic.complete_assignment_arrived();
         let pods = Arc::clone(&self.pods);

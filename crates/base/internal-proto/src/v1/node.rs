@@ -102,6 +102,7 @@ fn hello_from_v1(hello: v1::Hello) -> Hello {
         serves_ingress: hello.serves_ingress,
         without_network: hello.without_network,
         registration: None,
+        digests: None,
     }
 }
 
@@ -152,6 +153,8 @@ fn change_to_v1(change: Change) -> Option<AssignmentChange> {
         Content::PolicyPatch(PolicyPatch { namespace, name, uid, revision, patch }) => {
             AssignmentChange { namespace, name, uid, revision, ..carrying(PATCH_RESOURCE, patch) }
         }
+        // A Hello of the first version has no digests, so its session never gets these.
+        Content::RouteUpdate(_) | Content::KeptRoutes(_) | Content::KeptObject(_) => return None,
     })
 }
 
@@ -198,6 +201,7 @@ mod tests {
                 without_network: false,
                 feed: Some(FeedRequest { position, accepts_compression }),
                 registration: None,
+                digests: None,
             };
             let sent = hello_to_v1(hello.clone());
             assert_eq!(sent.node_json, annotated(text));

@@ -29,6 +29,7 @@ use tokio::time::{Instant, sleep_until};
 use self::form::Form;
 use self::reader::Reader;
 use self::table::Table;
+use crate::assignment::ingress::IngressRoutes;
 use crate::assignment::network_policies::Policies;
 use crate::assignment::subscribe_all;
 
@@ -57,11 +58,13 @@ struct Tables {
 }
 
 impl Feed {
-    /// Follows a store until the feed is dropped. Changes of `policies` start rounds too.
+    /// Follows a store until the feed is dropped. Changes of `policies` and `routes` start rounds
+    /// too.
     pub(crate) fn start(
         store: Store,
         history_id: &str,
         policies: watch::Receiver<Arc<Policies>>,
+        routes: Arc<IngressRoutes>,
     ) -> Self {
         let (changed, subscriptions) = subscribe_all(&store, RESOURCES);
         changed.notify_one();
@@ -78,6 +81,7 @@ impl Feed {
             tables: Arc::clone(&tables),
             rounds: rounds.clone(),
             policies,
+            routes,
             changed,
             _subscriptions: subscriptions,
         };
@@ -130,6 +134,7 @@ struct Follower {
     tables: Arc<Tables>,
     rounds: watch::Sender<()>,
     policies: watch::Receiver<Arc<Policies>>,
+    routes: Arc<IngressRoutes>,
     changed: Arc<Notify>,
     _subscriptions: [Subscription; RESOURCES.len()],
 }
@@ -146,15 +151,30 @@ impl Follower {
                 _ = &mut stopped => return,
                 () = sleep_until(pause_end), if is_due => {}
                 Ok(()) = self.policies.changed() => is_due = true,
+                () = self.routes.changed() => is_due = true,
                 () = self.changed.notified() => is_due |= self.tables.follow(),
             }
             if is_due && Instant::now() >= pause_end {
-                self.tables.compact.end_round(self.epoch);
-                self.rounds.send_replace(());
+                self.end_round();
                 is_due = false;
                 pause_end = Instant::now() + pause(self.rounds.receiver_count());
             }
         }
+    }
+
+    /// Encodes the changes of a round, and wakes the sessions.
+    fn end_round(&self) {
+        // A new route must not come before the endpoints of its backend. So the round gets all
+        // changes that the store had when the routes were computed, and is published first.
+        let routes = self.routes.take_batch();
+        if routes.is_some() {
+            self.tables.follow();
+        }
+        self.tables.compact.end_round(self.epoch);
+        if let Some(batch) = routes {
+            self.routes.publish(batch);
+        }
+        self.rounds.send_replace(());
     }
 }
 

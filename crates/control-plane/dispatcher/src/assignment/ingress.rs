@@ -6,27 +6,31 @@
 //! Secret for basic authentication must be in the namespace of its Ingress. The node gets only the
 //! password hashes from that Secret, as part of the routes.
 //!
-//! When Ingresses or Secrets change, only the objects derived from them are recomputed. After any
-//! other relevant change, everything is recomputed and compared with the previous result.
+//! When Ingresses, Secrets or ACME challenges change, only the objects derived from them are
+//! recomputed. After any other relevant change, everything is recomputed and compared with the
+//! previous result. The changes go out with the next round of the feed.
 
+mod buckets;
 mod desired;
+pub(crate) mod reader;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_base::limits;
 use kontiki_base::resources::{
     CONFIG_MAPS, INGRESS_CLASSES, INGRESSES, NAMESPACES, NODES, ResourceId, SECRETS, SERVICES,
 };
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_proto::node::AssignmentChange;
+use kontiki_queries::certificates::challenges_key;
 use kontiki_queries::{GatewayIndex, IngressIndex, is_cluster_settings};
 use kontiki_routes::{NODE_LABEL, gateway};
-use kontiki_state::{Key, Revision, Snapshot, Store};
+use kontiki_state::{Collection, Difference, Key, Revision, Snapshot, Store};
 use parking_lot::Mutex;
-use tokio::sync::broadcast;
+use tokio::sync::{Notify, broadcast};
 
-use self::desired::Desired;
+use self::buckets::{Batch, Buckets};
+use self::desired::{ChangedInputs, Desired};
 use crate::assignment::subscribe_all;
 
 /// Changes within this time are handled together.
@@ -55,24 +59,27 @@ const WATCHED_RESOURCES: [&ResourceId; 16] = [
     gateway::GRANTS,
 ];
 
-/// Changes of routes and certificates up to a revision.
-pub(crate) struct Batch {
-    pub(crate) revision: Revision,
-    pub(crate) changes: Vec<AssignmentChange>,
-}
-
 /// The routes and certificates that follow from this replica's store.
 pub(crate) struct IngressRoutes {
     store: Store,
-    batches: broadcast::Sender<Arc<Batch>>,
+    /// Locked before `buckets`.
     state: Mutex<RouteState>,
+    buckets: Mutex<Buckets>,
+    /// Notified when there are changes for the next round of the feed.
+    has_changes: Notify,
+    batches: broadcast::Sender<Arc<Batch>>,
 }
 
 #[derive(Default)]
 struct RouteState {
-    revision: Revision,
+    /// `None` until the routes are first computed.
+    revision: Option<Revision>,
     gateway_api: GatewayIndex,
     ingresses: IngressIndex,
+    /// The objects that the routes were computed from, besides those in the two indexes.
+    classes: Collection,
+    config_maps: Collection,
+    secrets: Collection,
     desired: Desired,
 }
 
@@ -81,10 +88,14 @@ impl IngressRoutes {
     pub(crate) fn start(store: Store) -> Arc<Self> {
         let ingress_routes = Arc::new(Self {
             store,
-            batches: broadcast::Sender::new(MAX_LAG_BATCHES),
             state: Mutex::default(),
+            buckets: Mutex::default(),
+            has_changes: Notify::new(),
+            batches: broadcast::Sender::new(MAX_LAG_BATCHES),
         });
         let (changed, subscriptions) = subscribe_all(&ingress_routes.store, WATCHED_RESOURCES);
+        // A replica without sessions has the routes ready too, for when another replica fails.
+        changed.notify_one();
         let follower = Arc::downgrade(&ingress_routes);
         spawn(TaskKind::Session, async move {
             let _subscriptions = subscriptions;
@@ -94,61 +105,79 @@ impl IngressRoutes {
                 let Some(ingress_routes) = follower.upgrade() else {
                     return;
                 };
-                ingress_routes.refresh(&mut ingress_routes.state.lock());
+                ingress_routes.refresh();
             }
         });
         ingress_routes
     }
 
-    /// Subscribes to all future batches. Callers then call [`Self::complete`], and skip the batches
-    /// that its result already contains.
-    pub(crate) fn subscribe(&self) -> broadcast::Receiver<Arc<Batch>> {
-        self.batches.subscribe()
+    /// Waits until routes or certificates have changed. Only the feed calls this. Cancel safe.
+    pub(super) async fn changed(&self) {
+        self.has_changes.notified().await;
     }
 
-    /// All routes and certificates, and their revision. Later batches are newer.
-    pub(crate) fn complete(&self) -> (Revision, Vec<AssignmentChange>) {
+    /// Encodes the changes since the last call, unless no session needs them.
+    pub(super) fn take_batch(&self) -> Option<Batch> {
+        let mut buckets = self.buckets.lock();
+        if self.batches.receiver_count() == 0 {
+            buckets.skip_batch();
+        }
+        buckets.take_batch()
+    }
+
+    /// Lets sessions read a batch. It does not wake them.
+    pub(super) fn publish(&self, batch: Batch) {
+        // Fails only if there is no session.
+        let _ = self.batches.send(Arc::new(batch));
+    }
+
+    /// Brings the buckets up to date with the store.
+    fn refresh(&self) {
         let mut state = self.state.lock();
-        self.refresh(&mut state);
-        (state.revision, state.desired.objects.values().cloned().collect())
-    }
-
-    fn refresh(&self, state: &mut RouteState) {
-        let snapshot = self.store.snapshot();
-        let ingresses = state.ingresses.update(&snapshot);
-        let has_changed = state.gateway_api.update(&snapshot) || self.other_inputs_changed(state);
-        let secrets = if has_changed { None } else { self.changed_since(SECRETS, state.revision) };
-        let desired = &mut state.desired;
-        let changes = secrets
-            .and_then(|secrets| desired.update(&snapshot, &state.ingresses, &ingresses, secrets))
-            .unwrap_or_else(|| desired.rebuild(&snapshot, &state.gateway_api));
-        state.revision = snapshot.revision();
+        let changes = state.update(&self.store.snapshot());
         if !changes.is_empty() {
-            // Fails only if there is no session.
-            let _ = self.batches.send(Arc::new(Batch { revision: state.revision, changes }));
+            self.buckets.lock().apply(changes);
+            self.has_changes.notify_one();
         }
     }
+}
 
-    /// Whether an IngressClass, the settings, or a ConfigMap whose content is sent to nodes has
-    /// changed.
-    fn other_inputs_changed(&self, state: &RouteState) -> bool {
-        let is_relevant = |key: &Key| {
-            key.resource == INGRESS_CLASSES
-                || is_cluster_settings(key)
-                || state.desired.config_maps.contains(key)
-        };
-        [INGRESS_CLASSES, CONFIG_MAPS].into_iter().any(|resource| {
-            self.changed_since(resource, state.revision).is_none_or(|it| it.iter().any(is_relevant))
-        })
+impl RouteState {
+    /// Catches up with a snapshot, and returns the changes of routes and certificates.
+    fn update(&mut self, snapshot: &Snapshot) -> Vec<AssignmentChange> {
+        let previous = self.revision.replace(snapshot.revision());
+        if previous == self.revision {
+            return Vec::new();
+        }
+        let ingresses = self.ingresses.update(snapshot);
+        let has_gateway_api_changed = self.gateway_api.update(snapshot);
+        let classes = changed_keys(&mut self.classes, snapshot, INGRESS_CLASSES);
+        let config_maps = changed_keys(&mut self.config_maps, snapshot, CONFIG_MAPS);
+        let secrets = changed_keys(&mut self.secrets, snapshot, SECRETS);
+        let needs_rebuild = previous.is_none()
+            || has_gateway_api_changed
+            || !classes.is_empty()
+            || config_maps
+                .iter()
+                .any(|key| is_cluster_settings(key) || self.desired.ca_config_maps.contains(key));
+        if !needs_rebuild {
+            let challenges = config_maps.contains(&challenges_key());
+            let changed = ChangedInputs { ingresses, secrets, challenges };
+            let updated =
+                self.desired.update(snapshot, &self.ingresses, &self.gateway_api, changed);
+            if let Some(changes) = updated {
+                return changes;
+            }
+        }
+        self.desired.rebuild(snapshot, &self.gateway_api)
     }
+}
 
-    /// Returns the keys of `resource` that have changed since `revision`, or `None` if there were
-    /// too many changes to list.
-    fn changed_since(&self, resource: &ResourceId, revision: Revision) -> Option<Vec<Key>> {
-        let events = self.store.events_since(resource, revision, limits::WATCH_BATCH).ok()?;
-        let keys = events.iter().map(|event| event.object.key.clone());
-        (events.len() < limits::WATCH_BATCH).then(|| keys.collect())
-    }
+/// Replaces `seen` with the objects of `resource` in a snapshot, and returns the keys that differ.
+fn changed_keys(seen: &mut Collection, snapshot: &Snapshot, resource: &ResourceId) -> Vec<Key> {
+    let previous = std::mem::replace(seen, snapshot.collection(resource));
+    let objects = previous.diff(seen).filter_map(|Difference { old, new }| new.or(old));
+    objects.map(|object| object.key.clone()).collect()
 }
 
 /// Whether a node may serve Ingresses. An administrator can turn that off with a label.
@@ -157,5 +186,7 @@ pub(crate) fn may_serve(snapshot: &Snapshot, node: &str) -> bool {
     node.is_some_and(|node| node.header.label(NODE_LABEL) != Some("false"))
 }
 
+#[cfg(test)]
+mod resume_tests;
 #[cfg(test)]
 mod tests;

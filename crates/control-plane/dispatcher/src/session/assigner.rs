@@ -8,19 +8,19 @@ use std::sync::Arc;
 
 use kontiki_base::metrics::METRICS;
 use kontiki_base::resources::{NETWORK_POLICIES, PERSISTENT_VOLUMES, PODS, ResourceId};
-use kontiki_internal_proto::node::{Assignment, Change, Hello};
+use kontiki_internal_proto::node::{Assignment, CachedDigests, Change, Hello};
 use kontiki_proto::node::AssignmentChange;
-use kontiki_state::{Interest, Key, Revision, Snapshot, Subscription};
+use kontiki_state::{Interest, Key, Snapshot, Subscription};
 use prost::Message as _;
-use tokio::sync::broadcast::error::RecvError;
-use tokio::sync::{Notify, broadcast, watch};
+use tokio::sync::{Notify, watch};
 
 use crate::assignment::feed::reader::{Outdated, Reader};
+use crate::assignment::ingress::reader::{Lagged, RouteChanges, RouteReader};
 use crate::assignment::network_policies::{Policies, SentPolicies};
 use crate::assignment::node_settings::{self, SentSettings};
 use crate::assignment::patches::Patcher;
 use crate::assignment::{
-    self, PART_BYTES, PodChanges, SentObjects, ingress, is_pod_update, old_agents, waker,
+    self, PART_BYTES, PodChanges, SentObjects, ingress, is_pod_update, kept, old_agents, waker,
 };
 use crate::replica::ReplicaState;
 use crate::session::oversized;
@@ -57,10 +57,8 @@ pub(super) struct Assigner {
     rounds: Option<watch::Receiver<()>>,
     /// Whether the feed may have changes that `reader` has not read.
     has_unread: bool,
-    /// The revision of the routes in the last complete assignment; `None` if the node serves no
-    /// Ingresses.
-    ingress_revision: Option<Revision>,
-    ingress_batches: Option<broadcast::Receiver<Arc<ingress::Batch>>>,
+    /// `None` if the node serves no Ingresses.
+    routes: Option<RouteReader>,
     /// Changes that are recorded as sent, but are not in a message yet.
     queued: VecDeque<Change>,
     n_parts_ahead: usize,
@@ -73,7 +71,7 @@ pub(super) struct Assigner {
 struct Complete {
     is_first_part: bool,
     /// The Ingress routes, which are queued when the pass of the feed has ended.
-    routes: Option<Vec<AssignmentChange>>,
+    routes: Option<Vec<Change>>,
 }
 
 /// A reason to look for changes.
@@ -81,8 +79,6 @@ pub(super) enum Trigger {
     Pods,
     OtherObjects,
     Round,
-    Ingress(Arc<ingress::Batch>),
-    MissedIngress,
 }
 
 impl Assigner {
@@ -119,8 +115,7 @@ impl Assigner {
             reader: has_network.then(|| replica.feed.reader(hello.feed)),
             rounds,
             has_unread: false,
-            ingress_revision: serves_ingress.then_some(0),
-            ingress_batches: (serves_ingress && has_network).then(|| replica.routes.subscribe()),
+            routes: serves_ingress.then(|| RouteReader::new(&replica.routes, hello)),
             queued: VecDeque::new(),
             n_parts_ahead: 0,
             complete: None,
@@ -129,13 +124,18 @@ impl Assigner {
             node,
             writer,
         };
-        assigner.begin_complete();
+        assigner.begin_complete(hello.digests.as_ref());
         assigner
     }
 
     /// Whether [`Self::next_message`] has more to do.
     pub(super) fn has_more(&self) -> bool {
         self.is_busy() || self.has_unread
+    }
+
+    /// Whether parts of a complete assignment have yet to be sent.
+    pub(super) fn is_in_complete(&self) -> bool {
+        self.complete.is_some()
     }
 
     fn is_busy(&self) -> bool {
@@ -152,35 +152,24 @@ impl Assigner {
             () = self.others_changed.notified() => Trigger::OtherObjects,
             Ok(()) = self.policies.changed(), if self.awaits_policies => Trigger::OtherObjects,
             () = self.pods_changed.notified() => Trigger::Pods,
-            Some(trigger) = next_ingress_batch(&mut self.ingress_batches) => trigger,
             Some(()) = next_round(&mut self.rounds) => Trigger::Round,
         }
     }
 
     pub(super) fn handle(&mut self, trigger: Trigger) {
+        let mut routes = Vec::new();
         let changes = match trigger {
             Trigger::Pods => self.diff_pods(),
             Trigger::OtherObjects => self.diff_everything(),
             Trigger::Round => {
                 self.has_unread = true;
-                if !self.policies.has_changed().unwrap_or(false) {
-                    return;
+                match self.routes.as_mut().map(RouteReader::read_rounds) {
+                    Some(Ok(read)) => routes = self.report_oversized(read),
+                    Some(Err(Lagged)) => return self.begin_complete(None),
+                    None => {}
                 }
-                let resolved = Arc::clone(&self.policies.borrow_and_update());
-                match self.sent_policies.diff_peers(&resolved) {
-                    Some(changes) => changes,
-                    None => self.diff_everything(),
-                }
+                self.diff_policies()
             }
-            Trigger::Ingress(batch) => {
-                if self.ingress_revision >= Some(batch.revision) {
-                    return;
-                }
-                // A new route must not come before the endpoints of its backend.
-                self.send_feed_first();
-                batch.changes.clone()
-            }
-            Trigger::MissedIngress => return self.begin_complete(),
         };
         // A pod's environment names the Services that were created before it.
         if changes.iter().any(is_pod_update)
@@ -189,6 +178,7 @@ impl Assigner {
             self.send_feed_first();
         }
         self.queue(changes);
+        self.queued.extend(routes);
     }
 
     pub(super) fn next_message(&mut self) -> Option<Assignment> {
@@ -202,7 +192,7 @@ impl Assigner {
                 Ok(message) => break message?,
                 Err(Outdated) => {
                     self.reader.iter_mut().for_each(Reader::rewind);
-                    self.begin_complete();
+                    self.begin_complete(None);
                 }
             }
         };
@@ -256,7 +246,7 @@ impl Assigner {
         if self.queued.is_empty()
             && let Some(routes) = self.complete.as_mut().and_then(|it| it.routes.take())
         {
-            self.queued = routes.into_iter().map(Change::from).collect();
+            self.queued = routes.into();
         }
         Ok(self.queued.pop_front())
     }
@@ -291,23 +281,40 @@ impl Assigner {
     }
 
     /// Begins a complete assignment. Drops all unsent changes, including the rest of an earlier
-    /// complete assignment.
-    fn begin_complete(&mut self) {
+    /// complete assignment. `cached` describes what the node has, which is only known at the start
+    /// of the session.
+    fn begin_complete(&mut self, cached: Option<&CachedDigests>) {
         self.sent = SentObjects::default();
         self.sent_settings = SentSettings::default();
         self.sent_policies = SentPolicies::default();
         self.patcher = self.patcher.take().map(|_| Patcher::default());
         let changes = self.diff_everything();
         self.queue(changes);
-        let routes = self.ingress_revision.as_mut().map(|sent| {
-            let (revision, mut routes) = self.replica.routes.complete();
-            oversized::set_aside(&self.writer, &mut routes);
-            *sent = revision;
-            routes
-        });
+        if let Some(cached) = cached {
+            kept::omit_json(self.queued.iter_mut(), &cached.objects);
+        }
+        let buckets = cached.map_or(&[][..], |cached| &cached.route_buckets);
+        let routes = self.routes.as_mut().map(|reader| reader.read_all(buckets));
+        let routes = routes.map(|routes| self.report_oversized(routes));
         self.reader.iter_mut().for_each(Reader::prepare_complete);
         self.has_unread = true;
         self.complete = Some(Complete { is_first_part: true, routes });
+    }
+
+    /// Reports the routes and certificates that cannot be sent, and returns the others.
+    fn report_oversized(&self, routes: RouteChanges) -> Vec<Change> {
+        for change in &routes.oversized {
+            oversized::report(&self.writer, change);
+        }
+        routes.changes
+    }
+
+    fn diff_policies(&mut self) -> Vec<AssignmentChange> {
+        if !self.policies.has_changed().unwrap_or(false) {
+            return Vec::new();
+        }
+        let resolved = Arc::clone(&self.policies.borrow_and_update());
+        self.sent_policies.diff_peers(&resolved).unwrap_or_else(|| self.diff_everything())
     }
 
     fn diff_pods(&mut self) -> Vec<AssignmentChange> {
@@ -367,14 +374,4 @@ impl Assigner {
 
 async fn next_round(rounds: &mut Option<watch::Receiver<()>>) -> Option<()> {
     rounds.as_mut()?.changed().await.ok()
-}
-
-async fn next_ingress_batch(
-    batches: &mut Option<broadcast::Receiver<Arc<ingress::Batch>>>,
-) -> Option<Trigger> {
-    match batches.as_mut()?.recv().await {
-        Ok(batch) => Some(Trigger::Ingress(batch)),
-        Err(RecvError::Lagged(_)) => Some(Trigger::MissedIngress),
-        Err(RecvError::Closed) => None,
-    }
 }

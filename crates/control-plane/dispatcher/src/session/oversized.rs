@@ -4,32 +4,23 @@
 use kontiki_base::limits::RPC_MESSAGE_BYTES;
 use kontiki_base::resources::ResourceId;
 use kontiki_proto::node::AssignmentChange;
-use kontiki_routes::ROUTES;
 use prost::Message as _;
 use serde_json::{Value, json};
 
+use crate::assignment::MAX_CHANGE_BYTES;
 use crate::status::events;
 use crate::status::writer::NodeWriter;
 
-/// The largest change, which leaves room for the other fields of its message.
-const MAX_CHANGE_BYTES: usize = RPC_MESSAGE_BYTES - 1024;
-
 /// Takes the oversized changes out of `changes`, and reports each. The node keeps its current
-/// version of the object. An oversized route is removed from the node instead, because the new
-/// version may restrict access.
+/// version of the object.
 pub(super) fn set_aside(writer: &NodeWriter, changes: &mut Vec<AssignmentChange>) {
-    changes.retain_mut(|change| {
-        if change.encoded_len() <= MAX_CHANGE_BYTES {
-            return true;
-        }
-        report(writer, change);
-        change.object_json.clear();
-        change.uid.clear();
-        change.resource == ROUTES.as_str()
-    });
+    for change in changes.extract_if(.., |change| change.encoded_len() > MAX_CHANGE_BYTES) {
+        report(writer, &change);
+    }
 }
 
-fn report(writer: &NodeWriter, change: &AssignmentChange) {
+/// Logs that an object is too large to be sent, and writes an Event about it.
+pub(super) fn report(writer: &NodeWriter, change: &AssignmentChange) {
     let AssignmentChange { resource, namespace, name, .. } = change;
     let node = &*writer.node;
     let n_bytes = change.encoded_len();
@@ -62,7 +53,7 @@ fn involved_object(node: &str, change: &AssignmentChange) -> Value {
 mod tests {
     use std::sync::Arc;
 
-    use kontiki_base::resources::{EVENTS, NETWORK_POLICIES, PODS};
+    use kontiki_base::resources::{EVENTS, NETWORK_POLICIES, NODE_SETTINGS, PODS};
     use kontiki_internal_proto::node::session_response::Message;
     use kontiki_internal_proto::node::{Assignment, Change, SessionResponse};
     use kontiki_registry::AdmitAll;
@@ -87,13 +78,13 @@ mod tests {
         };
         let mut changes = vec![
             change(NETWORK_POLICIES, "huge", RPC_MESSAGE_BYTES),
-            change(ROUTES, "huge", RPC_MESSAGE_BYTES),
+            change(NODE_SETTINGS, "huge", RPC_MESSAGE_BYTES),
             change(PODS, "web", MAX_CHANGE_BYTES - 100),
         ];
         set_aside(&writer, &mut changes);
         let changes = changes.into_iter().map(Change::from).collect();
         let assignment = Assignment { changes, sequence: u64::MAX, complete: true, more: true };
-        assert_eq!(names(&assignment), [format!("-{ROUTES}/huge"), "pods/web".to_owned()]);
+        assert_eq!(names(&assignment), ["pods/web"]);
         let message = Some(Message::Assignment(assignment));
         assert!(SessionResponse { message }.encoded_len() <= RPC_MESSAGE_BYTES);
 

@@ -10,9 +10,9 @@ use kontiki_base::limits::{
 };
 use kontiki_base::random::Random;
 use kontiki_failover::{Connection, NODE_RETIRED_HEADER, SessionActivity, root_cause};
+use kontiki_feed::FeedCache;
 use kontiki_internal_proto::node::{
-    FeedRequest, Hello, NeighbourReport, SessionRequest, SessionResponse, session_request,
-    session_response,
+    Hello, NeighbourReport, SessionRequest, SessionResponse, session_request, session_response,
 };
 use kontiki_internal_proto::session::{self, Requests, Responses};
 use kontiki_proto::node::node_service_client::NodeServiceClient;
@@ -65,7 +65,7 @@ pub struct Link {
 
 impl Link {
     /// Opens the session's stream and sends `Hello`. The `Hello` asks for the feed of Services and
-    /// endpoints, unless the node has no network.
+    /// endpoints, unless the node has no network, and names what `cache` already has.
     pub async fn open(
         setup: &Setup,
         channel: Channel,
@@ -73,10 +73,11 @@ impl Link {
         status: &StatusReporter,
         health: &Health,
         running_pod_uids: Vec<String>,
-        feed: FeedRequest,
+        cache: &FeedCache,
     ) -> Result<Self, SessionEnd> {
         let mut hello = hello(setup, status, health, running_pod_uids);
-        hello.feed = (!hello.without_network).then_some(feed);
+        hello.feed = (!hello.without_network).then(|| cache.request());
+        hello.digests = Some(cache.digests());
         // Boxed, so that the future's memory is freed once the session is open.
         let opening = Box::pin(session::open(channel.clone(), hello));
         let opened = tokio::time::timeout(ACCEPT_TIMEOUT, opening).await;
@@ -156,6 +157,7 @@ pub fn hello(
         without_network: !status.network.pod_network.carries_traffic(),
         feed: None,
         registration: Some(setup.parsed.registration.clone()),
+        digests: None,
     }
 }
 

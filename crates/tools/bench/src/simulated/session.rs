@@ -19,7 +19,7 @@ use kontiki_feed::ProgressTracker;
 use kontiki_internal_proto::node::change::Content;
 use kontiki_internal_proto::node::session_request::Message as Request;
 use kontiki_internal_proto::node::session_response::Message as Response;
-use kontiki_internal_proto::node::{Assignment, Hello, SessionRequest};
+use kontiki_internal_proto::node::{Assignment, Hello, NeighbourReport, SessionRequest};
 use kontiki_internal_proto::session::{Requests, open};
 use kontiki_proto::node::node_service_client::NodeServiceClient;
 use kontiki_proto::node::{AssignmentChange, Heartbeat, RequestTokenRequest, StatusBatch};
@@ -35,13 +35,18 @@ use crate::load::json_bytes;
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(180);
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(30);
+/// An agent watches this many neighbours, repeats its report about them at this interval, and
+/// multiplies the rate of its heartbeats by this factor.
+const N_NEIGHBOURS: usize = 16;
+const REPORT_PERIOD: Duration = Duration::from_secs(20);
+const HEARTBEAT_SPEEDUP: u32 = 5;
 
 pub struct Node {
     shared: Arc<Shared>,
     idx: usize,
     name: String,
     link: Link,
-    /// Lets the next session resume the feed.
+    /// Lets the next session resume the feed and the routes.
     tracker: ProgressTracker,
     backoff: Backoff,
     /// The activity on the current connection.
@@ -144,6 +149,23 @@ impl Node {
             // as for an agent.
             feed: Some(self.tracker.request()),
             registration: None,
+            digests: Some(self.tracker.digests()),
+        }
+    }
+
+    /// The time between this node's heartbeats, if the server asks for `period_ms`.
+    fn own_period(&self, period_ms: u32) -> Duration {
+        let speedup = if self.link == Link::Real { HEARTBEAT_SPEEDUP } else { 1 };
+        Duration::from_millis(period_ms.into()) / speedup
+    }
+
+    /// Reports that the nodes before this one answer.
+    fn neighbour_report(&self, period: Duration) -> NeighbourReport {
+        let neighbours = self.idx.saturating_sub(N_NEIGHBOURS)..self.idx;
+        NeighbourReport {
+            answering: neighbours.map(|idx| machine::name(&self.shared.owner, idx)).collect(),
+            silent: Vec::new(),
+            heartbeat_period_ms: period.as_millis() as u32,
         }
     }
 
@@ -157,7 +179,7 @@ impl Node {
             }
         };
         let opened = timeout(WELCOME_TIMEOUT, opening).await;
-        let (outgoing, mut incoming, mut period_ms) =
+        let (outgoing, mut incoming, period_ms) =
             opened.context("timed out waiting for a Welcome")??;
         let mut session = Session {
             client: NodeServiceClient::new(channel),
@@ -167,9 +189,10 @@ impl Node {
             n_acknowledged: 0,
         };
         self.activity.record_message();
-        self.backoff.reset();
+        let mut period = self.own_period(period_ms);
+        let mut next_report = Instant::now();
         // Nodes that connect together must not send their heartbeats together.
-        let offset = Duration::from_millis(SystemRandom.below(period_ms.into()));
+        let offset = Duration::from_millis(SystemRandom.below(period.as_millis() as u64));
         let mut heartbeat = std::pin::pin!(sleep_until(Instant::now() + offset));
         let mut sequence = 0;
         loop {
@@ -178,7 +201,12 @@ impl Node {
                 () = &mut heartbeat => {
                     sequence += 1;
                     session.send(Request::Heartbeat(Heartbeat { sequence })).await?;
-                    heartbeat.as_mut().reset(Instant::now() + Duration::from_millis(period_ms.into()));
+                    let now = Instant::now();
+                    if self.link == Link::Real && now >= next_report {
+                        session.send(Request::Neighbours(self.neighbour_report(period))).await?;
+                        next_report = now + REPORT_PERIOD;
+                    }
+                    heartbeat.as_mut().reset(now + period);
                     continue;
                 }
             };
@@ -186,8 +214,9 @@ impl Node {
             match message.message {
                 Some(Response::Assignment(assignment)) => {
                     self.assigned(&mut session, &assignment).await?;
-                    // A session begins with a complete assignment.
+                    // A session begins with a complete assignment, which ends with the routes.
                     if self.synced.is_none() && !assignment.more {
+                        self.backoff.reset();
                         self.mark_synced(server);
                     }
                 }
@@ -197,7 +226,7 @@ impl Node {
                         addresses.into_iter().for_each(|it| self.shared.propagation.pod_stored(it));
                     }
                 }
-                Some(Response::HeartbeatPeriod(new)) => period_ms = new.period_ms,
+                Some(Response::HeartbeatPeriod(new)) => period = self.own_period(new.period_ms),
                 Some(Response::Redirect(redirect)) => bail!("redirected: {}", redirect.reason),
                 _ => {}
             }

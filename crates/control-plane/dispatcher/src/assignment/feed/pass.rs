@@ -7,10 +7,7 @@ use kontiki_state::Revision;
 use prost::Message as _;
 
 use super::table::{Content, Entry, State};
-use crate::assignment::PART_BYTES;
-
-/// The size of a part before it is compressed.
-const UNCOMPRESSED_PART_BYTES: usize = 2 * PART_BYTES;
+use crate::assignment::{PART_BYTES, UNCOMPRESSED_PART_BYTES};
 
 /// The updates that bring a node to the revision `to`. The node may be at `from` or any later
 /// revision, because updates carry whole states, and receiving a state twice does no harm.

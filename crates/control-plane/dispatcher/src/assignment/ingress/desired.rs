@@ -26,6 +26,7 @@ use kontiki_state::{Key, Object, Revision, Snapshot};
 use parking_lot::Mutex;
 use serde::Serialize;
 
+pub(super) use self::update::ChangedInputs;
 use crate::assignment::removal;
 
 /// A Secret with more hosts is sent as several certificates, so that each fits into a message.
@@ -35,8 +36,8 @@ const MAX_CERTIFICATE_HOSTS: usize = 4096;
 pub(super) struct Desired {
     /// The changes for the nodes, by object.
     pub(super) objects: BTreeMap<Key, AssignmentChange>,
-    /// The ConfigMaps whose content is in `objects`, or would be if they existed.
-    pub(super) config_maps: BTreeSet<Key>,
+    /// The ConfigMaps whose CA bundles are in `objects`, or would be if they existed.
+    pub(super) ca_config_maps: BTreeSet<Key>,
     /// The part of `Collector::certificates` that comes from Gateways.
     gateway_certificates: BTreeMap<Key, Vec<Host>>,
     /// Maps the key of a stand-in Secret to the key of the TLS Secret that it replaces while that
@@ -200,13 +201,11 @@ impl<'a> Collector<'a> {
 
     /// Adds the responses to the pending ACME challenges.
     fn add_challenges(&mut self, index: &GatewayIndex) {
-        let key = challenges_key();
-        if let Some(object) = self.snapshot.get(&key)
+        if let Some(object) = self.snapshot.get(&challenges_key())
             && let Some(routes) = challenge_routes(self.snapshot, index.gateways())
         {
             self.desired.insert_routes("ConfigMap", &object, json_of(&routes));
         }
-        self.desired.config_maps.insert(key);
     }
 
     /// Without other routes, the reservations are left out, because they would make nodes open
@@ -232,7 +231,7 @@ impl<'a> Collector<'a> {
                 let routes = Routes { ca_bundle, ..Routes::default() };
                 self.desired.insert_routes("ConfigMap", &object, json_of(&routes));
             }
-            self.desired.config_maps.insert(key);
+            self.desired.ca_config_maps.insert(key);
         }
     }
 

@@ -8,10 +8,11 @@ use kontiki_routes::issuance::stand_in_name;
 use kontiki_state::{Command, Header, Op, Proposal};
 use serde_json::{Value, json};
 
+use super::reader::RouteReader;
 use super::*;
-use crate::testing::{Agent, TestCluster, names};
+use crate::testing::{Agent, TestCluster, hello, names};
 
-fn ingress(class: &str) -> Value {
+pub(super) fn ingress(class: &str) -> Value {
     let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
     json!({"spec": {
         "ingressClassName": class,
@@ -20,7 +21,7 @@ fn ingress(class: &str) -> Value {
     }})
 }
 
-fn cluster_with_ingress() -> std::sync::Arc<TestCluster> {
+pub(super) fn cluster_with_ingress() -> std::sync::Arc<TestCluster> {
     let cluster = TestCluster::new();
     let class = json!({"spec": {"controller": kontiki_routes::ingress::CONTROLLER}});
     cluster.put(INGRESS_CLASSES, "", "kontiki", class);
@@ -47,6 +48,11 @@ fn sent(assignment: &Assignment, name: &str) -> Value {
 
 fn put_settings(cluster: &TestCluster, data: Value) {
     cluster.put(CONFIG_MAPS, "kube-system", "kontiki-settings", json!({"data": data}));
+}
+
+/// The data of the ConfigMap with one ACME challenge.
+pub(super) fn challenge(number: usize) -> Value {
+    json!({"token": format!("a.io token.thumbprint-{number}")})
 }
 
 #[tokio::test]
@@ -163,7 +169,7 @@ async fn changes_of_ingresses_and_secrets_add_up_to_what_a_new_replica_computes(
     let cluster = cluster_with_ingress();
     let random = SeededRandom::new(1);
     let routes = IngressRoutes::start(cluster.store.clone());
-    let mut batches = routes.subscribe();
+    let mut follower = RouteReader::new(&routes, &hello("n1", ""));
     let mut received = BTreeMap::new();
     let entry =
         |it: &AssignmentChange| ((it.resource.clone(), it.name.clone()), it.object_json.clone());
@@ -181,6 +187,11 @@ async fn changes_of_ingresses_and_secrets_add_up_to_what_a_new_replica_computes(
         object["spec"]["tls"] = (0..random.below(3))
             .map(|_| json!({"hosts": [host()], "secretName": name()}))
             .collect();
+        if random.below(8) == 0 {
+            let data = if random.below(2) == 0 { json!({}) } else { challenge(step) };
+            let key = challenges_key();
+            cluster.put(CONFIG_MAPS, &key.namespace, &key.name, json!({"data": data}));
+        }
         let (resource, name, object) = match random.below(3) {
             0 => (INGRESSES, name().to_owned(), object),
             1 => (SECRETS, name().to_owned(), secret),
@@ -196,10 +207,13 @@ async fn changes_of_ingresses_and_secrets_add_up_to_what_a_new_replica_computes(
         if random.below(4) == 0 {
             continue;
         }
-        let kept: BTreeMap<_, _> = routes.complete().1.iter().map(entry).collect();
-        while let Ok(batch) = batches.try_recv() {
-            received.extend(batch.changes.iter().map(entry));
+        routes.refresh();
+        let kept: BTreeMap<_, _> = routes.buckets.lock().objects().map(entry).collect();
+        if let Some(batch) = routes.take_batch() {
+            routes.publish(batch);
         }
+        let changes = follower.read_rounds().unwrap().changes;
+        received.extend(changes.iter().map(|change| entry(change.object().unwrap())));
         received.retain(|_, json| !json.is_empty());
         let fresh = Desired::collect(&cluster.store.snapshot(), &GatewayIndex::default());
         let fresh = fresh.objects.values().map(entry).collect();
