@@ -542,8 +542,11 @@ fn manager_options(
         }),
         verdicts: dispatcher.neighbour_verdicts(),
         event_throttle: dispatcher.event_throttle(),
+        last_outage: Arc::new({
+            let dispatcher = Arc::clone(&dispatcher);
+            move || outages.last_unix_ms().max(dispatcher.last_overload_unix_ms().unwrap_or(0))
+        }),
         heartbeats: Arc::new(move |node| dispatcher.last_heartbeat_unix_ms(node)),
-        last_outage: Arc::new(move || outages.last_unix_ms()),
         admission: Arc::new(api.clone()),
         service_ranges: api.options().service_ranges.clone(),
         profiles,

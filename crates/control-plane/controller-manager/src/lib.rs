@@ -60,8 +60,8 @@ pub struct Options {
     pub settings: Arc<dyn Fn() -> Settings + Send + Sync>,
     /// Provided by the dispatcher.
     pub heartbeats: Heartbeats,
-    /// Returns when this replica was last without a quorum or paused, in Unix milliseconds. A
-    /// leader can keep its term through that.
+    /// Returns when this replica was last without a quorum or paused, or any replica was last
+    /// overloaded, in Unix milliseconds. A leader can keep its term through that.
     pub last_outage: Arc<dyn Fn() -> u64 + Send + Sync>,
     /// Provided by the dispatcher.
     pub verdicts: watch::Receiver<Arc<NeighbourVerdicts>>,

@@ -92,6 +92,17 @@ impl Dispatcher {
         self.replica.heartbeats.neighbours.verdicts.subscribe()
     }
 
+    /// When a replica was last too busy to receive all heartbeats, in Unix milliseconds. Only the
+    /// leader knows that of other replicas.
+    pub fn last_overload_unix_ms(&self) -> Option<u64> {
+        self.replica.heartbeats.overloads.last_ms().map(|time_ms| self.to_unix_ms(time_ms))
+    }
+
+    fn to_unix_ms(&self, monotonic_ms: u64) -> u64 {
+        let age_ms = self.replica.monotonic_ms().saturating_sub(monotonic_ms);
+        self.replica.now_unix_ms().saturating_sub(age_ms)
+    }
+
     /// Returns the throttle for Events. The leader's controllers set the throttle, and followers
     /// learn its state when they report heartbeats.
     pub fn event_throttle(&self) -> Arc<EventThrottle> {
@@ -112,9 +123,7 @@ impl NodeLiveness for Dispatcher {
         if leader != Some(replica.peers.id()) && replica.sessions.outgoing(node).is_none() {
             return None;
         }
-        let last_ms = replica.heartbeats.last(node)?;
-        let age_ms = replica.monotonic_ms().saturating_sub(last_ms);
-        Some(replica.now_unix_ms().saturating_sub(age_ms))
+        replica.heartbeats.last(node).map(|time_ms| self.to_unix_ms(time_ms))
     }
 
     fn heartbeats_of_leader(&self) -> BoxFuture<'_, Arc<HashMap<Arc<str>, u64>>> {

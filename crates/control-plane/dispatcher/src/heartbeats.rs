@@ -5,6 +5,7 @@
 mod leases;
 mod neighbours;
 pub(crate) mod of_leader;
+mod overload;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
@@ -17,6 +18,7 @@ use kontiki_base::metrics::METRICS;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_replication::{CallError, Codec, PeerMethod, ReplicaId};
 use parking_lot::{Mutex, RwLock};
+use tokio::time::Instant;
 
 use crate::replica::ReplicaState;
 
@@ -40,6 +42,7 @@ pub(crate) struct Heartbeats {
     unreported: Mutex<HashSet<Arc<str>>>,
     of_leader: of_leader::LeaderHeartbeats,
     pub(crate) neighbours: neighbours::NeighbourReports,
+    pub(crate) overloads: overload::Overloads,
 }
 
 impl Heartbeats {
@@ -101,6 +104,7 @@ pub(crate) fn start(replica: &Arc<ReplicaState>) {
     REPORT.serve_streaming(&*replica.peers, Arc::downgrade(replica), receive_report);
     of_leader::serve(replica);
     neighbours::serve(replica);
+    overload::serve(replica);
     spawn(TaskKind::Housekeeping, report_loop(Arc::downgrade(replica)));
 }
 
@@ -108,12 +112,17 @@ async fn report_loop(weak: Weak<ReplicaState>) {
     let mut reported_to: Option<ReplicaId> = None;
     let mut leader_since_ms = None;
     let mut seen_leases = leases::SeenLeases::default();
+    let mut detector = overload::Detector::default();
     loop {
+        let slept_at = Instant::now();
         tokio::time::sleep(REPORT_PERIOD).await;
         let Some(replica) = weak.upgrade() else {
             return;
         };
         let leader = replica.peers.leadership().borrow().leader;
+        if detector.sample(REPORT_PERIOD, slept_at.elapsed(), replica.open_queue.is_full()) {
+            overload::report(&replica, leader).await;
+        }
         if leader != reported_to {
             // A new leader has no heartbeats yet, so report every session.
             replica.heartbeats.mark_unreported(replica.sessions.nodes());

@@ -6,9 +6,13 @@
 //!                                                                                │ round of the feed: shared changes out
 //!                                                                                └ statuses committed: ack out
 //! ```
+//! A session holds its permit of the queue until the transport has taken the complete assignment.
+//!
 //! The barrier makes the first assignment at least as new as anything the agent ever saw: a lagging
 //! replica can't give a node back a pod that was deleted meanwhile.
 
+#[cfg(test)]
+mod admission_tests;
 mod assigner;
 pub(crate) mod body;
 pub(crate) mod machine;
@@ -37,11 +41,12 @@ use kontiki_registry::Admission;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::identity::Caller;
 use crate::replica::ReplicaState;
 use crate::session::assigner::Assigner;
+use crate::session::queue::Permit;
 use crate::session::table::{Outgoing, Registration};
 use crate::status::node_object::{self, ReportedStatus};
 use crate::status::writer::NodeWriter;
@@ -74,19 +79,25 @@ pub(crate) async fn serve(
         // Hollow nodes use an administrator's certificate, and have no machine of their own.
         let machine =
             if caller == Caller::Administrator { None } else { machine::describe(&hello) };
-        let writer = NodeWriter { replica: Arc::clone(&replica), node, admission };
+        let writer =
+            NodeWriter { replica: Arc::clone(&replica), node: Arc::clone(&node), admission };
         let opening = Session::open(writer, hello, machine, outgoing.clone());
         // Boxed, so that the future's memory is freed once the session is open.
         let opening = replica.open_queue.run(Box::pin(opening));
         // An agent that has given up may have another session by now, which this session must not
         // replace.
-        let (mut session, registration) = tokio::select! {
+        let ((mut session, registration), permit) = tokio::select! {
             biased;
             () = outgoing.closed() => return Ok(()),
-            opened = opening => opened?,
             never = keep_alive => match never {},
+            opened = opening => opened.inspect_err(|status| {
+                // The agent is alive, and it is not its fault that this replica cannot serve it.
+                if status.code() == Code::Unavailable {
+                    replica.record_heartbeat(&node);
+                }
+            })?,
         };
-        session.run(incoming, registration, &drained).await
+        session.run(incoming, registration, permit, &drained).await
     };
     if let Err(status) = ended.await {
         tracing::info!(?caller, code = ?status.code(), reason = status.message(), "session ended");
@@ -99,6 +110,11 @@ pub(crate) async fn serve(
 /// at the end of a long queue would be marked as lost, and those writes would slow the queue down
 /// further.
 async fn keep_alive_while_queued(replica: &ReplicaState, node: Arc<str>) -> Infallible {
+    // The node may have been without a session for most of its grace period already. A Hello does
+    // not count otherwise, because a node whose sessions are all refused must not stay ready.
+    if replica.open_queue.is_full() {
+        replica.record_heartbeat(&node);
+    }
     loop {
         sleep(Duration::from_millis(replica.heartbeat_period_ms().into())).await;
         replica.record_heartbeat(&node);
@@ -187,8 +203,11 @@ impl Session {
         &mut self,
         mut incoming: Incoming,
         mut registration: Registration,
+        permit: Permit,
         drained: &Notify,
     ) -> Result<(), Status> {
+        let permit_deadline = permit.deadline;
+        let mut permit = Some(permit);
         let mut stopping = self.replica.stopping.subscribe();
         // These futures are kept across iterations of the loop, because registering them takes
         // locks that all sessions share.
@@ -221,10 +240,14 @@ impl Session {
                     self.assigner.handle(trigger);
                     self.send_assignments()?;
                 }
-                () = drained.notified(), if is_behind => {
+                () = drained.notified(), if is_behind || permit.is_some() => {
+                    if self.has_sent_complete() {
+                        permit = None;
+                    }
                     self.flush()?;
                     self.send_assignments()?;
                 }
+                () = sleep_until(permit_deadline), if permit.is_some() => permit = None,
                 () = sleep_until(self.last_progress + STALL_TIMEOUT), if is_behind => {
                     return Err(Status::resource_exhausted("the agent is not reading the messages that the replica sends"));
                 }
@@ -233,6 +256,17 @@ impl Session {
                 }
             }
         }
+    }
+
+    /// Whether the transport has taken all parts of the complete assignment. Flow control keeps the
+    /// transport at most one window ahead of the agent.
+    fn has_sent_complete(&self) -> bool {
+        !self.assigner.is_in_complete() && self.unsent.is_empty() && self.n_queued() == 0
+    }
+
+    /// The number of messages that the transport has yet to take.
+    fn n_queued(&self) -> usize {
+        self.outgoing.max_capacity() - self.outgoing.capacity()
     }
 
     fn silence_limit(&self) -> Duration {
@@ -331,8 +365,7 @@ impl Session {
     /// Sends assignments until there are no more, or the window is full.
     fn send_assignments(&mut self) -> Result<(), Status> {
         for _ in 0..ASSIGNMENT_WINDOW {
-            let n_queued = self.outgoing.max_capacity() - self.outgoing.capacity();
-            if n_queued >= ASSIGNMENT_WINDOW || !self.unsent.is_empty() {
+            if self.n_queued() >= ASSIGNMENT_WINDOW || !self.unsent.is_empty() {
                 break;
             }
             match self.assigner.next_message() {

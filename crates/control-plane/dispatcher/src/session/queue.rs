@@ -1,51 +1,71 @@
-//! Limits how many sessions are opened at once. Thousands of agents reconnect together after the
-//! loss of a replica, and if all were served concurrently, all would time out.
+//! Limits how many sessions are opened, and receive their complete assignment, at once. Thousands
+//! of agents reconnect together after the loss of a replica, and if all were served concurrently,
+//! all would time out.
 //!
 //! Queued agents wait without a timeout, because they would only retry. So a replica that cannot
 //! serve them must reject them.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Notify, Semaphore};
-use tokio::time::timeout;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout};
 use tonic::{Code, Status};
 
-const MAX_CONCURRENT_OPENS: usize = 256;
+pub(crate) const MAX_CONCURRENT_OPENS: usize = 256;
 /// The time limit for opening one session, which takes two quorum round trips.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long an open session keeps its permit while it sends its complete assignment. After that it
+/// continues without one, so that slow or stuck agents cannot block the queue.
+pub(crate) const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct SessionAdmissionQueue {
-    permits: Semaphore,
+    permits: Arc<Semaphore>,
     /// Notified when an opening session finds this replica unavailable.
     unavailable: Notify,
 }
 
+/// The place of an open session among the admitted ones. Dropping it admits the next session.
+pub(crate) struct Permit {
+    _permit: OwnedSemaphorePermit,
+    /// When the session must drop the permit, even if its agent still lacks data.
+    pub(crate) deadline: Instant,
+}
+
 impl SessionAdmissionQueue {
     pub(crate) fn new() -> Self {
-        Self { permits: Semaphore::new(MAX_CONCURRENT_OPENS), unavailable: Notify::new() }
+        Self { permits: Arc::new(Semaphore::new(MAX_CONCURRENT_OPENS)), unavailable: Notify::new() }
     }
 
-    /// Runs `opening` once a permit is free. If it fails with `Unavailable`, all queued agents are
-    /// sent to another replica.
+    /// Whether a further session would have to wait.
+    pub(crate) fn is_full(&self) -> bool {
+        self.permits.available_permits() == 0
+    }
+
+    /// Runs `opening` once a permit is free, and returns its result with the permit. If it fails
+    /// with `Unavailable`, all queued agents are sent to another replica.
     pub(crate) async fn run<T>(
         &self,
         opening: impl Future<Output = Result<T, Status>>,
-    ) -> Result<T, Status> {
-        let _permit = tokio::select! {
+    ) -> Result<(T, Permit), Status> {
+        let permit = tokio::select! {
             biased;
             () = self.unavailable.notified() => {
                 return Err(Status::unavailable("this replica cannot open sessions now"));
             }
-            permit = self.permits.acquire() => permit,
+            permit = Arc::clone(&self.permits).acquire_owned() => {
+                permit.expect("the semaphore is never closed")
+            }
         };
-        timeout(OPEN_TIMEOUT, opening)
+        let opened = timeout(OPEN_TIMEOUT, opening)
             .await
             .unwrap_or_else(|_| Err(Status::unavailable("timed out waiting for a quorum")))
             .inspect_err(|status| {
                 if status.code() == Code::Unavailable {
                     self.unavailable.notify_waiters();
                 }
-            })
+            })?;
+        Ok((opened, Permit { _permit: permit, deadline: Instant::now() + SYNC_TIMEOUT }))
     }
 }
 
@@ -53,8 +73,9 @@ impl SessionAdmissionQueue {
 mod tests {
     use std::future::pending;
 
+    use futures::TryFutureExt as _;
     use futures::future::join_all;
-    use tokio::time::{Instant, sleep};
+    use tokio::time::sleep;
 
     use super::*;
 
@@ -71,7 +92,8 @@ mod tests {
             }
         };
         let limit = MAX_CONCURRENT_OPENS;
-        let opened = join_all((0..4 * limit).map(|idx| queue.run(opening(idx)))).await;
+        let run = |idx| queue.run(opening(idx)).map_ok(|(time, _permit)| time);
+        let opened = join_all((0..4 * limit).map(run)).await;
         let times: Vec<Duration> = opened.into_iter().flatten().collect();
         let n_opened = |n_steps: u32| times.iter().filter(|it| **it == n_steps * step).count();
         assert_eq!([1, 2, 3, 4].map(n_opened), [limit - 1, limit, limit, limit]);
@@ -83,7 +105,7 @@ mod tests {
         let start = Instant::now();
         let openings = (0..4 * MAX_CONCURRENT_OPENS).map(|_| queue.run(pending::<Result<(), _>>()));
         for opened in join_all(openings).await {
-            assert_eq!(opened.unwrap_err().code(), Code::Unavailable);
+            assert_eq!(opened.err().unwrap().code(), Code::Unavailable);
         }
         assert_eq!(start.elapsed(), OPEN_TIMEOUT);
     }
