@@ -16,6 +16,7 @@
 
 mod collection;
 pub mod command;
+mod conflicts;
 mod fields;
 pub mod format;
 pub mod history;

@@ -56,6 +56,8 @@ pub struct Applied {
     pub position: StatePosition,
     /// The events of this entry, in order.
     pub(crate) events: Vec<Event>,
+    /// The keys that transactions failed to write because a precondition did not hold.
+    pub(crate) conflicts: Vec<Key>,
 }
 
 /// Stored objects that contradict each other.
@@ -118,10 +120,12 @@ impl State {
         (self.current.index, self.current.term) = (index, term);
         let before = self.current.revision;
         let mut events = Vec::new();
+        let mut conflicts = Vec::new();
         let command: Command = command.into();
         let results = match command {
             Command::Batch { proposals } => {
-                proposals.into_iter().map(|proposal| self.proposal(proposal, &mut events)).collect()
+                let apply = |proposal| self.proposal(proposal, &mut events, &mut conflicts);
+                proposals.into_iter().map(apply).collect()
             }
             Command::Compact { below } => {
                 self.compact(below);
@@ -144,7 +148,7 @@ impl State {
                 None => deletes.push(key),
             }
         }
-        Applied { results, puts, deletes, position: self.position(), events }
+        Applied { results, puts, deletes, position: self.position(), events, conflicts }
     }
 
     pub fn position(&self) -> StatePosition {
@@ -179,7 +183,12 @@ impl State {
         self.rings.validate(self.current.revision)
     }
 
-    fn proposal(&mut self, proposal: Proposal, events: &mut Vec<Event>) -> Vec<OpResult> {
+    fn proposal(
+        &mut self,
+        proposal: Proposal,
+        events: &mut Vec<Event>,
+        conflicts: &mut Vec<Key>,
+    ) -> Vec<OpResult> {
         let Proposal { ops, atomic, fence, .. } = proposal;
         let term = self.current.term;
         if fence.is_some_and(|fence| fence != term) {
@@ -187,7 +196,7 @@ impl State {
         }
         let attributions = Attributions::of(&ops);
         if atomic {
-            return self.transaction(ops, &attributions, events);
+            return self.transaction(ops, &attributions, events, conflicts);
         }
         let apply = |op| {
             let effect = self.evaluate(op);
@@ -201,6 +210,7 @@ impl State {
         ops: Vec<Op>,
         attributions: &Attributions,
         events: &mut Vec<Event>,
+        conflicts: &mut Vec<Key>,
     ) -> Vec<OpResult> {
         let mut written = BTreeSet::new();
         let evaluate = |op: Op| {
@@ -212,6 +222,9 @@ impl State {
         };
         let effects: Vec<Effect> = ops.into_iter().map(evaluate).collect();
         if effects.iter().any(|effect| matches!(effect, Effect::Fail(_))) {
+            if effects.iter().any(|it| matches!(it, Effect::Fail(OpResult::Conflict { .. }))) {
+                conflicts.extend(written);
+            }
             let to_result = |effect| match effect {
                 Effect::Fail(result) => result,
                 _ => OpResult::Aborted,

@@ -9,11 +9,12 @@ use kontiki_base::metrics::METRICS;
 use kontiki_base::resources::ResourceId;
 use parking_lot::RwLock;
 
+use crate::conflicts::Conflicts;
 use crate::interest::Interests;
 use crate::quota::Quota;
 use crate::ring::Holds;
 use crate::{
-    Applied, Command, Event, Hold, Interest, Listener, LogIndex, Revision, Snapshot, State,
+    Applied, Command, Event, Hold, Interest, Key, Listener, LogIndex, Revision, Snapshot, State,
     Subscription, Term, TooOld, Waker,
 };
 
@@ -29,6 +30,7 @@ struct Shared {
     published: RwLock<Snapshot>,
     interests: Arc<Interests>,
     holds: Arc<Holds>,
+    conflicts: Conflicts,
     quota: Quota,
 }
 
@@ -48,6 +50,7 @@ impl Store {
             published,
             interests: Arc::default(),
             holds: Arc::default(),
+            conflicts: Conflicts::default(),
             quota,
         }))
     }
@@ -66,6 +69,7 @@ impl Store {
         METRICS.revision.set(applied.position.revision);
         METRICS.applied_index.set(index);
         let revision = applied.position.revision;
+        self.0.conflicts.record(&applied.conflicts, revision);
         self.0.interests.wake(&applied.events, revision);
         // Freeing the replaced objects takes time, so do it after releasing the lock.
         drop(before);
@@ -103,6 +107,12 @@ impl Store {
     /// The revision of the last write.
     pub fn revision(&self) -> Revision {
         self.0.published.read().revision()
+    }
+
+    /// Whether a transaction of any replica has failed to write this key since the store reached a
+    /// revision. Only the latest conflicts are remembered.
+    pub fn has_conflict_since(&self, key: &Key, revision: Revision) -> bool {
+        self.0.conflicts.contains_since(key, revision)
     }
 
     /// Events of a resource after a revision, oldest first, at most `max`.
@@ -192,7 +202,7 @@ mod tests {
     use parking_lot::Mutex;
 
     use super::*;
-    use crate::{FanOut, Header, Key, Op, Precondition, Proposal, StatePosition};
+    use crate::{FanOut, Header, Op, Precondition, Proposal, StatePosition};
 
     /// A subscriber that counts its calls.
     fn counted(store: &Store, interest: &Interest) -> (Arc<AtomicUsize>, Subscription) {

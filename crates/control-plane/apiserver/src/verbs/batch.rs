@@ -67,10 +67,11 @@ enum Attempt {
     Done(Vec<Outcome>),
     /// The operation at this index failed permanently.
     Failed(usize, Status),
-    /// This operation conflicted with a concurrent write. If that still happens after all retries,
-    /// the batch fails with this error.
+    /// This operation needs a generated name that is taken, or a key that another operation of the
+    /// batch writes. If that still happens after all retries, the batch fails with this error.
     Conflicted(usize, Status),
-    /// Another request has changed the object of this operation since it was read.
+    /// Another request has changed the object of this operation since it was read, or its quota or
+    /// address.
     Overtaken(usize),
 }
 
@@ -125,11 +126,16 @@ impl ApiServer {
         operations: &[Operation],
         dry_run: bool,
     ) -> Result<Vec<Outcome>, Status> {
-        let mut contention = Contention::new(self);
+        let mut contention = Contention::new();
         let mut n_conflicts = 0;
         loop {
+            let revision = self.store().revision();
             match self.attempt(context, contexts, operations, dry_run).await? {
-                Attempt::Done(outcomes) => return Ok(outcomes),
+                Attempt::Done(outcomes) => {
+                    let keys = Vec::from_iter(operations.iter().filter_map(Operation::key));
+                    contention.yield_to_losers(self, &keys, revision).await;
+                    return Ok(outcomes);
+                }
                 Attempt::Failed(idx, status) => return Ok(failed(operations.len(), idx, status)),
                 Attempt::Overtaken(idx) => {
                     contention.wait_to_retry(self, context, operations[idx].target()).await?;
@@ -329,14 +335,17 @@ fn interpret_failure(
             let status = already_exists(kind, &name);
             // An apply is retried, because its next attempt updates the object that another request
             // has just created.
-            let is_apply = matches!(operations[idx], Operation::Patch { .. });
-            if is_apply || operations[idx].generates_name() {
+            if matches!(operations[idx], Operation::Patch { .. }) {
+                Attempt::Overtaken(idx)
+            } else if operations[idx].generates_name() {
                 Attempt::Conflicted(idx, status)
             } else {
                 Attempt::Failed(idx, status)
             }
         }
-        (_, OpResult::Conflict { .. }) if is_main_op => Attempt::Overtaken(idx),
+        (_, OpResult::Conflict { .. } | OpResult::NotFound | OpResult::AlreadyExists { .. }) => {
+            Attempt::Overtaken(idx)
+        }
         _ => Attempt::Conflicted(idx, conflict(kind, &name, MODIFIED)),
     }
 }

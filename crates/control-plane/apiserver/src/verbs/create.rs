@@ -2,7 +2,6 @@
 
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources;
-use kontiki_base::retry::Policy;
 use kontiki_base::status::{Reason, Status};
 use kontiki_registry::{LazyObject, Validated, is_service};
 use kontiki_scheme::kind::{Review, Subresource};
@@ -10,21 +9,18 @@ use kontiki_state::{Op, OpResult};
 
 use crate::admission::{self, Request};
 use crate::errors::{
-    MODIFIED, already_exists, conflict, definition_unavailable, namespace_not_found,
-    namespace_terminating, not_supported,
+    already_exists, definition_unavailable, namespace_not_found, namespace_terminating,
+    not_supported,
 };
 use crate::request::body::Body;
 use crate::request::decode::{decode, match_namespace};
 use crate::request::{Context, ResponseObject, Target, WriteOptions, WriteResponse};
 use crate::server::ApiServer;
+use crate::verbs::contention::Contention;
 use crate::verbs::write::{definition_check, echo, field_manager, namespace_check, op_error};
 
 /// Attempts to find a generated name that is free; upstream's `maxNameGenerationCreateAttempts`.
 const MAX_NAME_ATTEMPTS: u32 = 8;
-/// Attempts to commit while other requests take the chosen addresses, or change the usage of the
-/// same quotas on other replicas.
-const MAX_CONFLICT_RETRIES: u32 = 64;
-const _: () = assert!(MAX_NAME_ATTEMPTS < MAX_CONFLICT_RETRIES);
 
 /// The result of one attempt to store a new object.
 enum Attempt {
@@ -140,8 +136,8 @@ impl ApiServer {
         let may_choose_again = generates || is_service(&target.kind);
         let mut n_taken = 0;
         let n_warnings = warnings.len();
-        let mut attempts = Policy::attempts(MAX_CONFLICT_RETRIES).start();
-        while attempts.next().await {
+        let mut contention = Contention::new();
+        loop {
             // Drop the warnings of the previous attempt, which this one repeats.
             warnings.truncate(n_warnings);
             // A copy is only needed if there may be another attempt: with another name or address,
@@ -170,13 +166,10 @@ impl ApiServer {
                         break;
                     }
                 }
-                Attempt::Conflicted => self.read_barrier(context).await?,
+                Attempt::Conflicted => contention.wait_for_winner(self, context).await?,
             }
         }
         let base = Meta::new(&object).generate_name();
-        if !generates {
-            return Err(conflict(&target.kind, base, MODIFIED));
-        }
         let mut status = already_exists(&target.kind, base);
         let message = ", the server was not able to generate a unique name for the object";
         status.message.push_str(message);

@@ -102,7 +102,7 @@ impl ApiServer {
         if let Some(revision) = &options.resource_version {
             self.catch_up(revision).await;
         }
-        let mut contention = Contention::new(self);
+        let mut contention = Contention::new();
         loop {
             let object = self.find_or_catch_up(context, target).await?;
             // An object that does not decode counts as empty, so that it can still be deleted.

@@ -4,6 +4,7 @@
 //! a precondition. If the object was changed in between, the loop repeats, unless the client has
 //! named a revision itself.
 
+use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -96,7 +97,7 @@ impl ApiServer {
         options: &WriteOptions,
         mut change: impl FnMut(&Value, &Object) -> Result<Change<'w>, Status>,
     ) -> Result<Modified, Status> {
-        let mut contention = Contention::new(self);
+        let mut contention = Contention::new();
         loop {
             let object = self.find_or_catch_up(context, target).await?;
             let old = self.working_copy(&target.kind, object.try_value()?, object.revision).await?;
@@ -110,6 +111,9 @@ impl ApiServer {
                     if options.dry_run {
                         modified.response = echo(modified.response, "selfLink", self_link);
                     }
+                    contention
+                        .yield_to_losers(self, slice::from_ref(&object.key), object.revision)
+                        .await;
                     return Ok(modified);
                 }
                 Err(OpResult::Conflict { .. } | OpResult::NotFound) if has_revision => {

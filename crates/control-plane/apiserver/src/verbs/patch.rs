@@ -173,7 +173,17 @@ impl ApiServer {
             if self.convert_missing(&answers).await? {
                 continue;
             }
-            let modified = modified?;
+            let modified = match modified {
+                // The object was deleted meanwhile, so the apply has to create it.
+                Err(status)
+                    if status.has_local_reason(Reason::NotFound)
+                        && target.subresource.is_none()
+                        && self.find(target).is_none() =>
+                {
+                    continue;
+                }
+                modified => modified?,
+            };
             warnings.extend(modified.warnings);
             let answer = self.convert_response(&target.kind, modified.response).await?;
             return Ok(write_response(answer, deduplicated(warnings)));
@@ -328,7 +338,8 @@ pub(crate) fn has_resource_version(patch: PatchType, body: &Value) -> bool {
             .as_array()
             .is_some_and(|ops| ops.iter().any(|op| op["path"] == "/metadata/resourceVersion")),
         _ => {
-            body.pointer("/metadata/resourceVersion").is_some_and(|it| it.is_string() && it != "0")
+            let revision = body.pointer("/metadata/resourceVersion").and_then(Value::as_str);
+            revision.is_some_and(|it| !matches!(it, "" | "0"))
         }
     }
 }

@@ -62,7 +62,7 @@ impl ApiServer {
         warnings.extend(self.admit_action(context, target, &mut binding, options).await?);
         validate_binding(&pod.name, &binding)?;
         let pod = &pod.clone().with(kontiki_scheme::kind::Subresource::Binding);
-        let mut contention = Contention::new(self);
+        let mut contention = Contention::new();
         loop {
             let stored = self.find_or_catch_up(context, pod).await?;
             let ops = self.registry().bind(&stored, &binding)?.update(stored.revision);
