@@ -118,8 +118,8 @@ const BAD_CONDITIONS: [(&str, &Reason, &str); 5] = [
 ];
 
 const NO_POD_RANGE_REMEDY: &str = "Each node needs a /24 of `cluster-cidr`, and this one has none. Free \
-    one with `kontiki retire NAME`, for a node whose machine is gone. For more nodes, create a \
-    cluster with a larger `cluster-cidr`.";
+    one with `kontiki retire NAME`, for a node whose machine is gone. For more nodes, set a \
+    larger `cluster-cidr`. See `kontiki help operate/pod-network`.";
 
 /// Returns what is wrong with a node, with the worst cause first. The list is empty if the node is
 /// ready and takes pods.

@@ -57,7 +57,7 @@ use kontiki_health_monitor::{Health, notifications_handler};
 use kontiki_image_store::ImageStore;
 use kontiki_io::files;
 use kontiki_io::signal::shutdown_signal;
-use kontiki_replica_settings::{LiveSettings, Parsed, Recorder};
+use kontiki_replica_settings::{LiveSettings, Parsed, Recorder, check_pod_network};
 use kontiki_replication::{SharedReplica, while_leader};
 use kontiki_rest::{BuildInfo, ListenerState, OpenConnections, RestOptions, Routers, tls};
 use kontiki_state::resource_set::ResourceSet;
@@ -94,7 +94,9 @@ async fn run_replica(mut config: ServerConfig, build: BuildInfo) -> Result<()> {
         .await?
         .with_context(|| format!("failed to start replica {}", identity.replica_id))?;
     identity::mark_store_created(&config.data_dir)?;
-    if let Err(error) = successor::check(&config, &consensus).await {
+    let checked = successor::check(&config, &consensus).await;
+    let checked = checked.and_then(|()| check_pod_network(&config, &consensus.store().snapshot()));
+    if let Err(error) = checked {
         consensus.shutdown().await;
         return Err(error);
     }

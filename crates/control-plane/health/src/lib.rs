@@ -63,6 +63,7 @@ pub fn declared_reasons() -> Vec<&'static Reason> {
     [
         nodes::REASONS,
         nodes::clocks::REASONS,
+        nodes::pod_ranges::REASONS,
         control_plane::REASONS,
         control_plane::settings::REASONS,
         add_ons::REASONS,

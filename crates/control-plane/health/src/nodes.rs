@@ -4,6 +4,7 @@
 pub(crate) mod clocks;
 #[cfg(test)]
 mod machine_tests;
+pub(crate) mod pod_ranges;
 mod replica_disks;
 mod shared_faults;
 #[cfg(test)]
@@ -77,6 +78,7 @@ pub(crate) fn check(input: &Input<'_>, report: &mut Report) {
         report.findings.push(hold_until(finding, 0, input.now_ms));
     }
     report.findings.extend(pod_network(&broken_paths));
+    report.findings.extend(pod_ranges::finding(input));
     if input.snapshot.count(NODES) == 0 {
         report.findings.push(no_nodes());
     }

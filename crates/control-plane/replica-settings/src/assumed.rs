@@ -2,12 +2,14 @@
 //! snapshots of releases up to 0.2.0, which do not record the replicas' config.
 
 use ipnet::{IpNet, Ipv4Net};
-use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
 use kontiki_apimachinery::cluster_network::ClusterNetwork;
-use kontiki_base::resources::{NODES, SERVICE_CIDRS, SERVICES};
+use kontiki_base::resources::{SERVICE_CIDRS, SERVICES};
 use kontiki_config::{InheritedSettings, ServerConfig};
 use kontiki_state::Snapshot;
+
+use crate::pod_network::node_ranges;
 
 /// The name of the default ServiceCIDR, and of the API's Service.
 const KUBERNETES: &str = "kubernetes";
@@ -19,12 +21,7 @@ const DEFAULT_IPV6_PODS: &str = "fd00:10:244::/56";
 
 pub(crate) fn from_objects(snapshot: &Snapshot) -> InheritedSettings {
     let services = service_network(snapshot).unwrap_or(ClusterNetwork::DEFAULT_SERVICES);
-    let of_nodes: Vec<IpNet> = snapshot
-        .list(NODES, None, None)
-        .filter_map(|node| node.typed::<Node>().ok()?.spec.clone())
-        .flat_map(|spec| spec.pod_cidrs.into_iter().flatten().chain(spec.pod_cidr))
-        .filter_map(|text| text.parse().ok())
-        .collect();
+    let of_nodes: Vec<IpNet> = node_ranges(snapshot).map(|(_, range)| range).collect();
     let config = ServerConfig {
         cluster_cidr: pod_network(&of_nodes, services.ipv6.is_some()),
         service_cidr: services.to_string(),

@@ -92,7 +92,7 @@ impl<'a> Config<'a> {
         Some((self.config.memory_budget(memory_bytes).ok()?.quota_bytes >> 20).to_string())
     }
 
-    /// Lists the settings for networks and node ports, which cannot change while the cluster runs.
+    /// Lists the settings for networks and node ports, which only change when a replica restarts.
     fn shared_keys(&self) -> impl Iterator<Item = Setting> {
         self.config.shared().into_iter().map(|(key, text)| {
             let is_inherited = self.inherited.shared.get(&key) == Some(&text);

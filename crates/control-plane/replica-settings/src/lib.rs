@@ -9,7 +9,8 @@
 //! ```
 //!
 //! `recorder` has a separate job. It copies the cluster-wide keys of the replicas' config files to
-//! the store, so that a restore can bring them back.
+//! the store, so that a restore can bring them back. `pod_network` compares a config with that
+//! copy.
 
 mod admission;
 mod approval;
@@ -18,6 +19,7 @@ mod describe;
 mod live;
 mod notify;
 mod oidc;
+mod pod_network;
 mod recorder;
 mod report;
 mod scheduling;
@@ -27,6 +29,7 @@ mod values;
 pub use self::approval::resume_backups_command;
 pub use self::live::LiveSettings;
 pub use self::oidc::OidcSources;
+pub use self::pod_network::check_pod_network;
 pub use self::recorder::{Recorder, from_snapshot, inherit};
 pub use self::stored::stored_destination;
 pub use self::values::{Parsed, check};

@@ -146,6 +146,11 @@ pub(crate) fn abandoned_interval(consensus: &SharedReplica) -> Option<Duration> 
     parse_duration(&serde_json::from_value::<BackupConfig>(table).ok()?.interval).ok()
 }
 
+/// The value of a shared key in the config of the replica that started last.
+pub(crate) fn recorded_value(snapshot: &Snapshot, key: &str) -> Option<String> {
+    RECORD.read_or_log(snapshot)?.shared.get(key).cloned()
+}
+
 /// The cluster-wide config that a snapshot has recorded, and warnings about the parts that are
 /// unusable.
 pub fn from_snapshot(snapshot: &Snapshot) -> Result<(InheritedSettings, Vec<String>)> {

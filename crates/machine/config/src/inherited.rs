@@ -38,7 +38,7 @@ impl InheritedSettings {
 
     /// Fills in the shared keys that `config` does not set, and returns a warning for each
     /// inherited value that `config` overrides. Overriding a network is an error, because nodes and
-    /// Services keep their addresses.
+    /// Services keep their addresses. The pod network may grow, though.
     pub fn apply(&self, config: &mut ServerConfig) -> Result<Vec<String>> {
         let path = config.data_dir.join(INHERITED);
         let mut warnings = Vec::new();
@@ -50,10 +50,16 @@ impl InheritedSettings {
             if !config.states(&key) {
                 let set = config.set_shared(&key, value);
                 set.with_context(|| format!("cannot use {key} of {}", path.display()))?;
+            } else if is_growth(&key, value, &own) {
+                continue;
             } else if key.ends_with("-cidr") && !self.assumed {
+                let rule = match key.as_str() {
+                    "cluster-cidr" => "It can only change to a larger network that contains it",
+                    _ => "It cannot change",
+                };
                 bail!(
-                    "{key} is {own}, but this cluster has {value} (see {}). Remove the key from \
-                     the config, or the flag from the command line.",
+                    "{key} is {own}, but this cluster has {value} (see {}). {rule}. Remove the \
+                     key from the config, or the flag from the command line.",
                     path.display()
                 );
             } else {
@@ -66,6 +72,18 @@ impl InheritedSettings {
         }
         Ok(warnings)
     }
+}
+
+/// Whether a shared key's new value is a pod network that contains the old one, in the same address
+/// families. All nodes can then keep their ranges.
+pub fn is_growth(key: &str, old: &str, new: &str) -> bool {
+    let parse = |text: &str| text.parse::<super::ClusterNetwork>().ok();
+    let (Some(old), Some(new)) = (parse(old), parse(new)) else {
+        return false;
+    };
+    key == "cluster-cidr"
+        && old.ipv6.is_some() == new.ipv6.is_some()
+        && new.networks().zip(old.networks()).all(|(new, old)| new.contains(&old))
 }
 
 /// Compares networks by value, because a list of them may be written with spaces, and an IPv6
@@ -152,6 +170,24 @@ mod tests {
         }
         let mut respelled = config("cluster-cidr = '10.50.0.0/16, FD00:0::/56'");
         assert!(inherited(false).apply(&mut respelled).unwrap().is_empty());
+    }
+
+    #[test]
+    fn only_the_pod_network_may_grow() {
+        for (key, network, is_accepted) in [
+            ("cluster-cidr", "10.48.0.0/14,fd00::/56", true),
+            ("cluster-cidr", "10.48.0.0/14,fd00::/48", true),
+            ("cluster-cidr", "10.48.0.0/14,fd00::/60", false),
+            ("cluster-cidr", "10.48.0.0/14", false),
+            ("cluster-cidr", "10.52.0.0/14,fd00::/56", false),
+            ("cluster-cidr", "10.50.0.0/17,fd00::/56", false),
+            ("service-cidr", "10.60.0.0/14,fd01::/112", false),
+        ] {
+            let mut config = config(&format!("{key} = '{network}'"));
+            let warnings = inherited(false).apply(&mut config).ok();
+            assert_eq!(warnings, is_accepted.then(Vec::new), "{network}");
+            assert_eq!(config.shared()[key], network);
+        }
     }
 
     #[test]

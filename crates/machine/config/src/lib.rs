@@ -34,7 +34,7 @@ pub use self::agent::{AgentConfig, ImageGc};
 pub use self::backup::{BackupConfig, S3Config, VolumeBackupConfig};
 pub use self::brief::{without_defaults, without_defaults_except};
 pub use self::duration::parse_duration;
-pub use self::inherited::{INHERITED, InheritedSettings};
+pub use self::inherited::{INHERITED, InheritedSettings, is_growth};
 pub use self::local_cluster::LOCAL_CLUSTER_LABEL;
 pub use self::runtime::RuntimeKind;
 
@@ -90,7 +90,7 @@ pub struct ServerConfig {
     /// Join an existing cluster instead of founding one.
     pub join: Option<JoinConfig>,
     /// The pod network. For dual-stack, add an IPv6 network after a comma, here and in
-    /// `service-cidr`.
+    /// `service-cidr`. It can later be replaced by a larger network that contains it.
     pub cluster_cidr: String,
     /// The Service network.
     pub service_cidr: String,

@@ -97,10 +97,16 @@ impl NetworkManager {
     }
 
     pub fn set_settings(&self, settings: ClusterSettings) {
-        *self.settings.lock() = settings;
+        let pod_network = settings.cluster_cidr;
+        let previous = std::mem::replace(&mut *self.settings.lock(), settings);
+        // A resumed session may bring no changed object that would trigger the configuration.
+        if previous.cluster_cidr.is_some() && previous.cluster_cidr != pod_network {
+            self.refresh();
+        }
     }
 
-    /// Triggers a new configuration of the network, after a change of the node's address.
+    /// Triggers a new configuration of the network, after a change of the node's address or of the
+    /// pod network.
     pub fn refresh(&self) {
         self.refreshed.notify_one();
     }
@@ -486,15 +492,31 @@ mod tests {
         assert!(syncer.needs_configuration, "nodes are left for later");
     }
 
-    #[tokio::test]
-    async fn first_configuration_waits_for_a_complete_assignment() {
-        let agent = agent_in(None);
-        agent.network.set_settings(ClusterSettings {
-            cluster_cidr: "10.244.0.0/16".parse().ok(),
+    fn settings(cluster_cidr: &str) -> ClusterSettings {
+        ClusterSettings {
+            cluster_cidr: cluster_cidr.parse().ok(),
             service_cidr: "10.96.0.0/16".parse().ok(),
             dns: Some(Ipv4Addr::new(10, 96, 0, 10)),
             domain: "cluster.local".into(),
-        });
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn larger_pod_network_is_applied_although_no_object_has_changed() {
+        let agent = agent_in(None);
+        agent.network.set_settings(settings("10.244.0.0/16"));
+        let mut syncer = NetworkSyncer::new(Arc::clone(&agent.network), Arc::default());
+        assign_node(&agent.network.cache, true);
+        syncer.apply().await.unwrap();
+        agent.network.set_settings(settings("10.244.0.0/14"));
+        syncer.sync().await;
+        assert_eq!(syncer.configured.unwrap().cluster_cidr.to_string(), "10.244.0.0/14");
+    }
+
+    #[tokio::test]
+    async fn first_configuration_waits_for_a_complete_assignment() {
+        let agent = agent_in(None);
+        agent.network.set_settings(settings("10.244.0.0/16"));
         let mut syncer = NetworkSyncer::new(Arc::clone(&agent.network), Arc::default());
         for complete in [false, true] {
             assign_node(&agent.network.cache, complete);

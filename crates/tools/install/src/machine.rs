@@ -101,7 +101,7 @@ pub trait RoleConfig: Clone + Default + Serialize + DeserializeOwned {
     fn configured_name(&self) -> &str;
     fn set_name(&mut self, name: String);
 
-    /// The networks that the cluster was created with, by their keys.
+    /// The cluster's networks, by their keys.
     fn networks(&self) -> Vec<(&'static str, String)> {
         Vec::new()
     }

@@ -1,11 +1,10 @@
-//! Assigns each node its range of pod addresses: the lowest free one, and the IPv6 range with the
-//! same index if the cluster has both families.
+//! Assigns each node its range of pod addresses: the lowest free one of each address family.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Node;
 use kontiki_apimachinery::cluster_network::ClusterNetwork;
+use kontiki_apimachinery::json::lenient::items;
 use kontiki_base::resources::NODES;
 use serde_json::json;
 
@@ -30,17 +29,18 @@ impl Controller for NodeIpam {
 
     fn reconcile(&self, view: &View<'_>, _: &WorkKey) -> Result<Plan, Error> {
         let mut plan = Plan::default();
-        let all = node_cidrs(view.settings.cluster_cidr, view.settings.node_mask)?;
         let (nodes, undecodable) = view.list_with_undecodable::<Node>(None);
-        let cidr = |node: &Node| node.spec.as_ref().and_then(|spec| spec.pod_cidr.clone());
-        let mut used: BTreeSet<String> = nodes.iter().filter_map(|node| cidr(node)).collect();
+        let mut used = BTreeSet::new();
+        for spec in nodes.iter().filter_map(|node| node.spec.as_ref()) {
+            used.extend(spec.pod_cidrs.iter().flatten().chain(&spec.pod_cidr).cloned());
+        }
         // Nodes that cannot be decoded keep their ranges.
-        let raw_cidr = |node: &Arc<Object>| {
-            let value = node.value();
-            value["spec"]["podCIDR"].as_str().map(str::to_owned)
-        };
-        used.extend(undecodable.iter().filter_map(raw_cidr));
-        let mut free = all.filter(|(node_cidr, _)| !used.contains(node_cidr));
+        for node in &undecodable {
+            let spec = &node.value()["spec"];
+            let ranges = items(&spec["podCIDRs"]).iter().chain([&spec["podCIDR"]]);
+            used.extend(ranges.filter_map(|range| range.as_str().map(str::to_owned)));
+        }
+        let mut free = free_cidrs(view.settings.cluster_cidr, view.settings.node_mask, &used)?;
         for node in nodes.iter().filter(|node| needs_cidr(node)) {
             let Some((node_cidr, ipv6)) = free.next() else {
                 let message = format!("Node {} status is now: CIDRNotAvailable", node.name());
@@ -71,20 +71,25 @@ fn needs_cidr(node: &Node) -> bool {
         && node.metadata.labels.as_ref().is_none_or(|labels| !labels.contains_key(HOLLOW))
 }
 
-/// Splits the cluster's network into the CIDRs of nodes. A node gets the subnets with the same
-/// index in both families.
-fn node_cidrs(
+/// Splits the cluster's network into the CIDRs of nodes, and leaves out those in `used`. Each
+/// family is searched by itself, because a network that grows downwards shifts its subnets against
+/// those of the other family.
+fn free_cidrs(
     cluster: ClusterNetwork,
     mask: u8,
+    used: &BTreeSet<String>,
 ) -> Result<impl Iterator<Item = (String, Option<String>)>, Error> {
     let too_small =
         |_| Error::Invalid(format!("cluster CIDR {cluster} is smaller than the CIDR of one node"));
+    let is_free = move |range: &String| !used.contains(range);
     let ipv4 = cluster.ipv4.subnets(mask).map_err(too_small)?;
+    let ipv4 = ipv4.map(|range| range.to_string()).filter(is_free);
     let ipv6 = cluster.ipv6.map(|network| network.subnets(IPV6_NODE_MASK));
-    let mut ipv6 = ipv6.transpose().map_err(too_small)?;
+    let ipv6 = ipv6.transpose().map_err(too_small)?;
+    let mut ipv6 = ipv6.map(|ranges| ranges.map(|range| range.to_string()).filter(is_free));
     Ok(ipv4.map_while(move |ipv4| match &mut ipv6 {
-        Some(ipv6) => Some((ipv4.to_string(), Some(ipv6.next()?.to_string()))),
-        None => Some((ipv4.to_string(), None)),
+        Some(ipv6) => Some((ipv4, Some(ipv6.next()?))),
+        None => Some((ipv4, None)),
     }))
 }
 
@@ -93,7 +98,16 @@ mod tests {
     use super::*;
 
     fn split(cidr: &str, mask: u8) -> Option<Vec<(String, Option<String>)>> {
-        Some(node_cidrs(cidr.parse().ok()?, mask).ok()?.collect())
+        Some(free_cidrs(cidr.parse().ok()?, mask, &BTreeSet::new()).ok()?.collect())
+    }
+
+    #[test]
+    fn network_that_has_grown_downwards_gives_out_no_range_twice() {
+        let used = BTreeSet::from(["10.244.0.0/24", "fd00:10:244::/64"].map(String::from));
+        let grown = "10.240.0.0/12,fd00:10:244::/52".parse().unwrap();
+        let free = Vec::from_iter(free_cidrs(grown, 24, &used).unwrap());
+        assert_eq!(free[0], ("10.240.0.0/24".into(), Some("fd00:10:244:1::/64".into())));
+        assert_eq!(free.len(), 4095);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
 use kontiki_config::{
-    AgentConfig, JoinConfig, ServerConfig, without_defaults, without_defaults_except,
+    AgentConfig, JoinConfig, ServerConfig, is_growth, without_defaults, without_defaults_except,
 };
 use kontiki_io::files;
 use kontiki_pki::Token;
@@ -86,7 +86,15 @@ impl<T: RoleConfig> Draft<T> {
             own.into_iter().chain(config.networks()).collect::<Vec<_>>()
         };
         let mut pairs = fixed(&installed).into_iter().zip(fixed(&self.config));
-        if let Some(((key, old), (_, new))) = pairs.find(|(old, new)| old != new) {
+        let refused = pairs.find(|((key, old), (_, new))| old != new && !is_growth(key, old, new));
+        if let Some(((key, old), (_, new))) = refused {
+            if key == "cluster-cidr" {
+                bail!(
+                    "cannot change {key} from {old} to {new}, because nodes keep their ranges. \
+                     Choose a larger network that contains {old}. See `kontiki help \
+                     operate/pod-network`."
+                );
+            }
             let role = T::ROLE.name();
             bail!(
                 "cannot change {key} from {old} to {new}, because this {role} belongs to a \

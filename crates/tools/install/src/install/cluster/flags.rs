@@ -50,7 +50,7 @@ pub struct ClusterFlags {
     #[arg(long, value_name = "BACKEND", help_heading = ADDRESSES)]
     #[arg(value_parser = ["vxlan", "routes", "wireguard"])]
     pub pod_network: Option<String>,
-    /// Pod network, which cannot be changed later
+    /// Pod network, which can later only grow
     #[arg(long, help_heading = ADDRESSES)]
     pub cluster_cidr: Option<String>,
     /// Service network, which cannot be changed later
