@@ -26,6 +26,7 @@ mod patches;
 mod redirects;
 mod upgrades;
 
+use std::num::NonZeroU32;
 use std::panic::AssertUnwindSafe;
 use std::process::Command;
 
@@ -112,6 +113,7 @@ async fn run_all_cases() {
         // Cases can overflow a small history, and it does not hide other growth of the server's
         // memory.
         config.watch_history_size = Some(lists::HISTORY_MIB);
+        config.max_watches = NonZeroU32::new(floods::WATCHES as u32);
     })
     .await;
     let only = std::env::var("KONTIKI_HOSTILE_ROW").ok();

@@ -18,7 +18,8 @@ pub const CASES: &[Case] = &[
     case!(18, "500 full lists at once", lists).with_memory(256 * MIB),
 ];
 
-const WATCHES: usize = 10_000;
+/// The server's `max-watches`.
+pub const WATCHES: usize = 10_000;
 /// Streams per connection, below the server's limit.
 const STREAMS: usize = 250;
 const LISTS: usize = 500;

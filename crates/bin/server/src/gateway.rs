@@ -62,7 +62,9 @@ async fn run_gateway(config: GatewayConfig) -> Result<()> {
     let renewal = spawn(TaskKind::Housekeeping, renewal);
     let revocations = relay::follow_revocations(remote.clone(), connections.clone());
     let revocations = spawn(TaskKind::Housekeeping, revocations);
-    let router = relay::router(remote as Arc<dyn Replicas>, config.watch_history_bytes()?);
+    let max_watches = config.watch_limit()?;
+    let router =
+        relay::router(remote as Arc<dyn Replicas>, config.watch_history_bytes()?, max_watches);
     let router = kontiki_dashboard::mount_on_gateway(router, config.dashboard);
     let listener = port.listen()?;
     tracing::info!(name = config.name, listen = %config.listen, ?servers, "serving");
@@ -73,7 +75,7 @@ async fn run_gateway(config: GatewayConfig) -> Result<()> {
         tracing::info!("stopping");
     };
     let state = ListenerState {
-        limiter: connection_limits()?,
+        limiter: connection_limits(max_watches)?,
         connections: OpenConnections::default(),
         unavailable,
     };

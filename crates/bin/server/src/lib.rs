@@ -227,7 +227,7 @@ impl Replica {
         let tls = tls::server_config(cert.clone(), authorities.clients.clone())?;
         let stop = watch::Sender::new(false);
         let state = ListenerState {
-            limiter: connection_limits()?,
+            limiter: connection_limits(api.options().max_watches)?,
             connections,
             unavailable: readiness::unavailable(contact),
         };
@@ -462,6 +462,7 @@ fn api_options(
             network: services,
             node_ports: config.node_port_first..=config.node_port_last,
         },
+        max_watches: config.watch_limit()?,
         allow_service_external_ips: config.allow_service_external_ips,
         ..kontiki_apiserver::Options::default()
     })

@@ -5,7 +5,7 @@ use kontiki_rest::ConnectionLimiter;
 use nix::sys::resource::{Resource, getrlimit};
 
 /// The connection limits that fit into this process's limit of open files.
-pub fn connection_limits() -> Result<ConnectionLimiter> {
+pub fn connection_limits(max_watches: usize) -> Result<ConnectionLimiter> {
     let (n_files, _) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    Ok(ConnectionLimiter::for_open_file_limit(n_files.try_into().unwrap_or(usize::MAX)))
+    Ok(ConnectionLimiter::new(n_files.try_into().unwrap_or(usize::MAX), max_watches))
 }

@@ -7,7 +7,7 @@ use http::{Request, Response};
 use hyper::body::Incoming;
 use kontiki_base::clock::{SharedClock, SystemClock};
 use kontiki_base::concurrency::ConcurrencyLimiter;
-use kontiki_base::limits::REQUESTS_IN_FLIGHT;
+use kontiki_base::limits::{REQUESTS_IN_FLIGHT, WATCHES};
 use kontiki_base::random::{Random, SystemRandom};
 use kontiki_base::status::Status;
 use kontiki_kinds::Kinds;
@@ -58,6 +58,8 @@ pub struct Options {
     /// Requests that are served simultaneously through REST and gRPC, not counting those that are
     /// exempt from flow control.
     pub requests_in_flight: u32,
+    /// Watches that may be open at the same time.
+    pub max_watches: usize,
     /// Turns off the admission plugin `DenyServiceExternalIPs`.
     pub allow_service_external_ips: bool,
     /// If this is `None`, the cluster settings that configure replicas cannot be changed.
@@ -80,6 +82,7 @@ impl Default for Options {
             random: Arc::new(SystemRandom),
             service_ranges: ServiceRanges::default(),
             requests_in_flight: REQUESTS_IN_FLIGHT,
+            max_watches: WATCHES,
             allow_service_external_ips: false,
             replica_settings: None,
             auditor: None,
@@ -120,6 +123,7 @@ impl ApiServer {
         let outbound =
             outbound::Client::new(store.clone(), clock.clone(), random, options.outbound.clone());
         let flow_control = FlowControl::new(&store, options.requests_in_flight, clock.clone());
+        let watches = watch::limiter(options.max_watches);
         Self(Arc::new(Inner {
             backend: Arc::new(backend),
             options,
@@ -129,7 +133,7 @@ impl ApiServer {
             kinds: Arc::new(KindCache::new(&store)),
             outbound: Arc::new(outbound),
             history: Arc::default(),
-            watches: watch::limiter(),
+            watches,
             flow_control: Arc::new(flow_control),
             quota_locks: Arc::default(),
             write_queues: Arc::default(),

@@ -9,21 +9,22 @@ pub mod relay;
 use std::sync::Arc;
 
 use kontiki_base::concurrency::ConcurrencyLimiter;
-use kontiki_base::limits::{WATCHES, WATCHES_PER_USER};
 use kontiki_base::metrics::METRICS;
 
 use crate::server::ApiServer;
 
-/// Limits the number of watches in a process, in total and per user.
-pub(crate) fn limiter() -> Arc<ConcurrencyLimiter> {
-    ConcurrencyLimiter::new("watches", WATCHES, WATCHES_PER_USER, &METRICS.watches)
+/// Limits the number of watches in a process, in total and per user. One user can have three
+/// quarters of them, so that some remain for others.
+pub(crate) fn limiter(max_watches: usize) -> Arc<ConcurrencyLimiter> {
+    let per_user = max_watches - max_watches / 4;
+    ConcurrencyLimiter::new("watches", max_watches, per_user, &METRICS.watches)
 }
 
 impl ApiServer {
-    /// Drops the events and the snapshots of lists that have expired. Call it every
-    /// `kontiki_state::TRIM_INTERVAL`.
+    /// Drops the events and the views of lists that have expired or exceed their budget. Call it
+    /// every `kontiki_state::TRIM_INTERVAL`.
     pub fn trim_watch_history(&self) {
-        self.0.history.expire(self.now_unix_ms());
+        self.0.history.trim(self.store(), self.now_unix_ms());
         self.store().trim_events(self.options().clock.monotonic());
         let size_bytes = self.store().event_bytes();
         METRICS.watch_history_bytes.set(size_bytes as u64);

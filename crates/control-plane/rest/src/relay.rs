@@ -55,7 +55,7 @@ struct Relay {
 
 /// The routes of a gateway. `history_bytes` limits the memory of the events that it keeps for
 /// watches.
-pub fn router(replicas: Arc<dyn Replicas>, history_bytes: usize) -> Router {
+pub fn router(replicas: Arc<dyn Replicas>, history_bytes: usize, max_watches: usize) -> Router {
     let definitions = Definitions::follow(replicas.clone());
     let followed = definitions.clone();
     let is_connected = move || {
@@ -65,7 +65,7 @@ pub fn router(replicas: Arc<dyn Replicas>, history_bytes: usize) -> Router {
         rings: Arc::new(Rings::new(replicas.clone(), history_bytes)),
         replicas,
         definitions,
-        watch_state: SharedWatchState::default(),
+        watch_state: SharedWatchState::new(max_watches),
         checks: vec![Check {
             name: "replicas",
             live: false,

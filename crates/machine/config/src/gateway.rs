@@ -1,6 +1,7 @@
 //! The configuration of `kontiki gateway`.
 
 use std::net::SocketAddr;
+use std::num::NonZeroU32;
 use std::path::PathBuf;
 
 use anyhow::{Result, bail};
@@ -29,6 +30,8 @@ pub struct GatewayConfig {
     pub dashboard: bool,
     /// Memory for the recent events of all kinds, in MiB; defaults to 256.
     pub watch_history_size: Option<u64>,
+    /// How many watches may be open at the same time. The default depends on the memory.
+    pub max_watches: Option<NonZeroU32>,
     /// Join with a token, unless the gateway already has a certificate.
     pub join: Option<JoinConfig>,
     /// Whether `kontiki upgrade` may replace the binary of this process; defaults to true.
@@ -46,6 +49,7 @@ impl Default for GatewayConfig {
             hosts: Vec::new(),
             dashboard: true,
             watch_history_size: None,
+            max_watches: None,
             join: None,
             remote_upgrade: None,
             log: "info".into(),

@@ -15,9 +15,11 @@ mod runtime;
 mod scheduling;
 mod shared_address;
 mod watch_history;
+mod watch_limit;
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -127,6 +129,8 @@ pub struct ServerConfig {
     /// Memory for the recent events of all kinds, in MiB; defaults to 256, or an eighth of the
     /// replica's memory.
     pub watch_history_size: Option<u64>,
+    /// How many watches may be open at the same time. The default depends on the memory.
+    pub max_watches: Option<NonZeroU32>,
     /// The limit for the total size of all objects, in MiB. Writes that would exceed it are
     /// refused. The default depends on the replica's memory.
     pub store_quota: Option<u64>,
@@ -216,6 +220,7 @@ impl Default for ServerConfig {
             allow_service_external_ips: false,
             dashboard: true,
             watch_history_size: None,
+            max_watches: None,
             store_quota: None,
             encryption_resources: vec!["secrets".into()],
             encryption_keyring_file: None,

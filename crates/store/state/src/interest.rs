@@ -3,13 +3,14 @@
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kontiki_base::resources::ResourceId;
 use parking_lot::{Mutex, RwLock};
 
-use crate::{Event, INDEXED_FIELDS, Revision};
+use crate::{Event, INDEXED_FIELDS, Object, Revision};
 
 /// Selects the changes that a subscriber is notified of. By default, these are all changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -23,6 +24,8 @@ pub struct Interest {
     /// A value of an indexed field, such as (`spec.nodeName`, `n1`). Fields without an index are
     /// ignored.
     pub field: Option<(Arc<str>, Arc<str>)>,
+    /// The keys and values of labels that all objects of interest have.
+    pub labels: Vec<(Arc<str>, Arc<str>)>,
 }
 
 impl Interest {
@@ -33,7 +36,7 @@ impl Interest {
 
     /// The narrowest slot that receives everything of interest. It may receive more, so subscribers
     /// have to filter.
-    fn slot(&self) -> Slot {
+    fn slot(&self, table: &Table) -> Slot {
         let Some(resource) = self.resource.clone() else {
             return Slot::All;
         };
@@ -44,6 +47,14 @@ impl Interest {
             && let Some(field) = INDEXED_FIELDS.iter().find(|indexed| **indexed == &**field)
         {
             return Slot::Field(resource, field, Arc::clone(value));
+        }
+        // Selectors often share a label, such as the name of their application. Choosing the
+        // emptiest slot avoids such a label.
+        let namespace = self.namespace.as_deref();
+        let by_label = self.labels.iter().map(|it| Slot::label(&resource, namespace, it));
+        let n_watches = |slot: &Slot| table.slots.get(slot).map_or(0, Subscribers::n_watches);
+        if let Some(slot) = by_label.min_by_key(n_watches) {
+            return slot;
         }
         match &self.namespace {
             Some(namespace) => Slot::Namespace(resource, Arc::clone(namespace)),
@@ -59,6 +70,24 @@ enum Slot {
     Namespace(ResourceId, Arc<str>),
     Name(ResourceId, Arc<str>, Arc<str>),
     Field(ResourceId, &'static str, Arc<str>),
+    /// The hash of a label, and of the namespace if the interest has one.
+    Label(ResourceId, u64),
+}
+
+impl Slot {
+    fn label(resource: &ResourceId, namespace: Option<&str>, label: &(Arc<str>, Arc<str>)) -> Self {
+        let mut hasher = DefaultHasher::new();
+        (namespace, label).hash(&mut hasher);
+        Self::Label(resource.clone(), hasher.finish())
+    }
+
+    /// The slots of an object's labels.
+    fn of_labels(object: &Object) -> impl Iterator<Item = Self> {
+        let key = &object.key;
+        object.header.labels.iter().flat_map(move |label| {
+            [None, Some(&*key.namespace)].map(|it| Self::label(&key.resource, it, label))
+        })
+    }
 }
 
 /// Called after a change that matches the interest. Must not block, subscribe or unsubscribe.
@@ -143,12 +172,13 @@ impl FanOut {
 #[derive(Default)]
 struct Recipients {
     wakers: Vec<(u64, Waker)>,
-    listeners: Vec<(u64, Arc<dyn Listener>)>,
+    /// Each listener, with the revision after which it has events to read.
+    listeners: Vec<(Revision, Arc<dyn Listener>)>,
     fan_outs: Vec<(Arc<dyn Listener>, FanOut)>,
 }
 
 impl Recipients {
-    /// Adds the subscribers of a slot, for events after a revision.
+    /// Adds the subscribers of a slot, for events after a revision. Call it once for each slot.
     fn add(&mut self, subscribers: &Subscribers, after: Revision) {
         self.wakers.extend(subscribers.wakers.iter().cloned());
         let Some(shared) = &subscribers.watches else {
@@ -156,7 +186,7 @@ impl Recipients {
         };
         let mut watches = shared.lock();
         if !watches.is_fanning_out && watches.listeners.len() < FAN_OUT_THRESHOLD {
-            self.listeners.extend(watches.listeners.iter().cloned());
+            self.add_listeners(&watches, after);
             return;
         }
         // If a revision is set already, it is older and must be kept.
@@ -170,21 +200,20 @@ impl Recipients {
         }
     }
 
-    /// Notifies each subscriber once.
-    fn notify(mut self, after: Revision) {
-        dedup_by_id(&mut self.wakers);
-        dedup_by_id(&mut self.listeners);
+    fn add_listeners(&mut self, watches: &Watches, after: Revision) {
+        let listeners = watches.listeners.iter();
+        self.listeners.extend(listeners.map(|(_, listener)| (after, Arc::clone(listener))));
+    }
+
+    fn notify(mut self) {
+        // Wakers are called in the order in which they have subscribed.
+        self.wakers.sort_by_key(|(id, _)| *id);
         self.wakers.iter().for_each(|(_, waker)| waker());
         let listeners = self.listeners.iter();
-        listeners.for_each(|(_, listener)| listener.notify(after));
+        listeners.for_each(|(after, listener)| listener.notify(*after));
         let fan_outs = self.fan_outs.into_iter();
         fan_outs.for_each(|(first, fan_out)| first.spawn_fan_out(fan_out));
     }
-}
-
-fn dedup_by_id<T>(subscribers: &mut Vec<(u64, T)>) {
-    subscribers.sort_by_key(|(id, _)| *id);
-    subscribers.dedup_by_key(|(id, _)| *id);
 }
 
 fn remove<T>(subscribers: &mut Vec<(u64, T)>, id: u64) -> Option<T> {
@@ -197,6 +226,9 @@ struct Table {
     slots: HashMap<Slot, Subscribers>,
     next_id: u64,
     n_subscriptions: usize,
+    /// The number of subscriptions in label slots, by resource. The events of other resources need
+    /// no lookup for each of their labels.
+    n_by_label: HashMap<ResourceId, usize>,
 }
 
 /// All subscriptions of a store.
@@ -233,8 +265,11 @@ impl Interests {
         interest: &Interest,
         add: impl FnOnce(&mut Subscribers, u64) -> Option<Arc<Mutex<Watches>>>,
     ) -> Subscription {
-        let slot = interest.slot();
         let mut table = self.table.write();
+        let slot = interest.slot(&table);
+        if let Slot::Label(resource, _) = &slot {
+            *table.n_by_label.entry(resource.clone()).or_default() += 1;
+        }
         let id = table.next_id;
         table.next_id += 1;
         table.n_subscriptions += 1;
@@ -245,9 +280,8 @@ impl Interests {
     /// Notifies each subscriber that is interested in any of these events, once. There are no other
     /// events up to `revision`.
     pub(crate) fn wake(&self, events: &[Event], revision: Revision) {
-        if let Some(first) = events.first() {
-            let after = first.revision.saturating_sub(1);
-            self.recipients(events, after).notify(after);
+        if !events.is_empty() {
+            self.recipients(events).notify();
         }
         self.notified.store(revision, Ordering::Release);
     }
@@ -260,50 +294,54 @@ impl Interests {
         for subscribers in table.slots.values() {
             all.wakers.extend(subscribers.wakers.iter().cloned());
             if let Some(watches) = &subscribers.watches {
-                all.listeners.extend(watches.lock().listeners.iter().cloned());
+                all.add_listeners(&watches.lock(), 0);
             }
         }
         drop(table);
-        all.notify(0);
+        all.notify();
     }
 
-    fn recipients(&self, events: &[Event], after: Revision) -> Recipients {
+    fn recipients(&self, events: &[Event]) -> Recipients {
         let table = self.table.read();
         let mut recipients = Recipients::default();
-        if events.is_empty() || table.slots.is_empty() {
+        if table.slots.is_empty() {
             return recipients;
         }
-        let mut add_slot = |slot: &Slot| {
-            if let Some(found) = table.slots.get(slot) {
-                recipients.add(found, after);
-            }
-        };
-        add_slot(&Slot::All);
+        let mut added = HashSet::new();
         let mut last = None;
-        let mut seen = HashSet::new();
         for event in events {
+            // A slot is added with its first event, so that its watches need not read the earlier
+            // events of a large entry.
+            let mut add_slot = |slot: Slot| {
+                if let Some(found) = table.slots.get(&slot)
+                    && added.insert(slot)
+                {
+                    recipients.add(found, event.revision.saturating_sub(1));
+                }
+            };
             let key = &event.object.key;
             let object = &*event.object;
+            let previous = event.previous.as_deref();
             let resource = &key.resource;
             let namespace = &key.namespace;
-            // Once for all events, because thousands of clients may watch a namespace in which
-            // thousands of objects change.
             if last.replace((resource, namespace)) != Some((resource, namespace)) {
-                if seen.insert((resource, None)) {
-                    add_slot(&Slot::Resource(resource.clone()));
-                }
-                if seen.insert((resource, Some(namespace))) {
-                    add_slot(&Slot::Namespace(resource.clone(), Arc::clone(namespace)));
-                }
+                add_slot(Slot::All);
+                add_slot(Slot::Resource(resource.clone()));
+                add_slot(Slot::Namespace(resource.clone(), Arc::clone(namespace)));
             }
-            add_slot(&Slot::Name(resource.clone(), Arc::clone(namespace), Arc::clone(&key.name)));
+            add_slot(Slot::Name(resource.clone(), Arc::clone(namespace), Arc::clone(&key.name)));
             for field in INDEXED_FIELDS {
-                let old = event.previous.as_ref().and_then(|it| it.header.field(field));
+                let old = previous.and_then(|it| it.header.field(field));
                 let new = object.header.field(field);
                 let moved = old.filter(|old| Some(*old) != new);
                 for value in moved.into_iter().chain(new) {
-                    add_slot(&Slot::Field(resource.clone(), field, value.into()));
+                    add_slot(Slot::Field(resource.clone(), field, value.into()));
                 }
+            }
+            if table.n_by_label.contains_key(resource) {
+                let relabelled = previous.filter(|it| it.header.labels != object.header.labels);
+                let states = relabelled.into_iter().chain([object]);
+                states.flat_map(Slot::of_labels).for_each(add_slot);
             }
         }
         recipients
@@ -357,6 +395,14 @@ impl Drop for Subscription {
             "a subscription is in the table until it is dropped"
         );
         table.n_subscriptions -= 1;
+        if let Slot::Label(resource, _) = &self.slot
+            && let Some(count) = table.n_by_label.get_mut(resource)
+        {
+            *count -= 1;
+            if *count == 0 {
+                table.n_by_label.remove(resource);
+            }
+        }
         drop(table);
         drop((waker, listener));
     }

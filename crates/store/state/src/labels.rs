@@ -2,29 +2,42 @@
 //!
 //! The pods of one owner have equal labels. So the index has two levels, from a label to the groups
 //! of objects with equal labels, and from a group to its objects, and most objects take one entry
-//! however many labels they have. Labels and groups are represented by 64-bit hashes that include
-//! the namespace. Every result is checked against the object itself.
+//! however many labels they have. A group belongs to one namespace. Labels, namespaces and groups
+//! are represented by hashes, so every result has to be checked against the object itself.
 
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::sync::Arc;
 
 use equivalent::{Comparable, Equivalent};
-use imbl::OrdSet;
+use imbl::{OrdMap, OrdSet};
 use kontiki_base::resources::ResourceId;
 
+use crate::tree::Tree;
 use crate::{Object, Snapshot};
 
-/// Scanning an object is much cheaper than looking it up. So the namespace is scanned instead if
-/// the matches exceed both `1 / SCAN_RATIO` of the resource's objects and `MIN_SCAN_MATCHES`.
+/// Scanning an object is about this many times cheaper than looking it up.
 const SCAN_RATIO: usize = 16;
+/// Up to this many matches are always looked up.
 const MIN_SCAN_MATCHES: usize = 64;
 
-type LabelHash = u64;
+/// A collision of labels or namespaces only adds candidates, so their hashes can be short. A
+/// collision of groups would hide objects.
+type LabelHash = u32;
+type NamespaceHash = u32;
 type GroupHash = u64;
+
+/// Requires that a label has one of several values.
+#[derive(Debug, Clone)]
+pub struct LabelTerm<'a> {
+    pub key: &'a str,
+    pub values: Vec<&'a str>,
+}
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct LabelIndex {
-    groups: OrdSet<(LabelHash, GroupHash)>,
+    /// The label comes first, so that one range has its groups in one namespace or in all.
+    groups: OrdSet<(LabelHash, NamespaceHash, GroupHash)>,
+    namespaces: OrdMap<GroupHash, Arc<str>>,
     /// The names of each group's objects. Objects without labels are left out.
     members: OrdSet<Member>,
 }
@@ -66,13 +79,28 @@ fn hash(value: impl Hash) -> u64 {
     hasher.finish()
 }
 
-fn label_hash(namespace: &str, key: &str, value: &str) -> LabelHash {
-    hash((namespace, key, value))
+fn label_hash(key: &str, value: &str) -> LabelHash {
+    hash((key, value)) as LabelHash
 }
 
-fn label_hashes(object: &Object) -> impl Iterator<Item = LabelHash> {
+fn namespace_hash(namespace: &str) -> NamespaceHash {
+    hash(namespace) as NamespaceHash
+}
+
+/// The entries in `LabelIndex::groups` of an object's group.
+fn group_entries(
+    object: &Object,
+    group: GroupHash,
+) -> impl Iterator<Item = (LabelHash, NamespaceHash, GroupHash)> {
+    let namespace = namespace_hash(&object.key.namespace);
     let labels = object.header.labels.iter();
-    labels.map(|(key, value)| label_hash(&object.key.namespace, key, value))
+    labels.map(move |(key, value)| (label_hash(key, value), namespace, group))
+}
+
+impl LabelTerm<'_> {
+    fn hashes(&self) -> Vec<LabelHash> {
+        self.values.iter().map(|value| label_hash(self.key, value)).collect()
+    }
 }
 
 impl LabelIndex {
@@ -86,11 +114,9 @@ impl LabelIndex {
         let Some(member) = Member::of(object) else {
             return;
         };
-        // A group has entries for all of its labels or for none. A lookup, unlike a range of
-        // members, does not allocate.
-        let mut entries = label_hashes(object).map(|label| (label, member.group)).peekable();
-        if entries.peek().is_some_and(|first| !self.groups.contains(first)) {
-            self.groups.extend(entries);
+        if !self.namespaces.contains_key(&member.group) {
+            self.namespaces.insert(member.group, Arc::clone(&object.key.namespace));
+            self.groups.extend(group_entries(object, member.group));
         }
         self.members.insert(member);
     }
@@ -101,8 +127,9 @@ impl LabelIndex {
         };
         self.members.remove(&member);
         if self.names(member.group).next().is_none() {
-            for label in label_hashes(object) {
-                self.groups.remove(&(label, member.group));
+            self.namespaces.remove(&member.group);
+            for entry in group_entries(object, member.group) {
+                self.groups.remove(&entry);
             }
         }
     }
@@ -120,56 +147,98 @@ impl LabelIndex {
             .map(|member| &*member.name)
     }
 
-    fn groups_with(&self, label: LabelHash) -> impl Iterator<Item = GroupHash> {
-        self.groups
-            .range((label, GroupHash::MIN)..=(label, GroupHash::MAX))
-            .map(|(_, group)| *group)
-    }
-
-    /// The label with the fewest groups, or `None` if there are no labels. The search stops as soon
-    /// as one label's groups are exhausted.
-    fn rarest(&self, labels: &[LabelHash]) -> Option<LabelHash> {
-        if labels.len() <= 1 {
-            return labels.first().copied();
-        }
-        let mut cursors: Vec<_> = labels.iter().map(|it| self.groups_with(*it)).collect();
-        loop {
-            if let Some(idx) = cursors.iter_mut().position(|it| it.next().is_none()) {
-                return Some(labels[idx]);
-            }
-        }
-    }
-
-    /// The sorted names of the objects that have all labels. `None` if there are no labels, or more
-    /// than `max` names.
-    fn find(&self, namespace: &str, labels: &[(&str, &str)], max: usize) -> Option<Vec<&str>> {
-        let labels: Vec<LabelHash> =
-            labels.iter().map(|(key, value)| label_hash(namespace, key, value)).collect();
-        let has_all = |group: &GroupHash| {
-            let mut labels = labels.iter();
-            labels.all(|label| self.groups.contains(&(*label, *group)))
+    /// The groups that have one of these labels, in one namespace or in all.
+    fn groups_with<'a>(
+        &'a self,
+        labels: &'a [LabelHash],
+        namespace: Option<NamespaceHash>,
+    ) -> impl Iterator<Item = (NamespaceHash, GroupHash)> {
+        let first = namespace.unwrap_or(NamespaceHash::MIN);
+        let last = namespace.unwrap_or(NamespaceHash::MAX);
+        let range = move |label: &LabelHash| {
+            self.groups.range((*label, first, GroupHash::MIN)..=(*label, last, GroupHash::MAX))
         };
-        let mut names: Vec<&str> = self
-            .groups_with(self.rarest(&labels)?)
-            .filter(has_all)
-            .flat_map(|group| self.names(group))
-            .take(max + 1)
-            .collect();
-        if names.len() > max {
+        labels.iter().flat_map(range).map(|(_, namespace, group)| (*namespace, *group))
+    }
+
+    /// The index of the term with the fewest groups. `None` if no term has at most `max` groups.
+    /// The search stops as soon as one term's groups are exhausted.
+    fn rarest(
+        &self,
+        terms: &[Vec<LabelHash>],
+        namespace: Option<NamespaceHash>,
+        max: usize,
+    ) -> Option<usize> {
+        if terms.is_empty() {
             return None;
         }
-        names.sort_unstable();
-        Some(names)
+        let mut cursors: Vec<_> = terms.iter().map(|it| self.groups_with(it, namespace)).collect();
+        (0..=max).find_map(|_| cursors.iter_mut().position(|it| it.next().is_none()))
+    }
+
+    /// The sorted namespaces and names of the objects that may satisfy all terms. `None` if there
+    /// are no terms, or more than `max` objects or groups would have to be read.
+    fn find(
+        &self,
+        namespace: Option<&str>,
+        terms: &[LabelTerm<'_>],
+        max: usize,
+    ) -> Option<Vec<(&str, &str)>> {
+        let terms: Vec<Vec<LabelHash>> = terms.iter().map(LabelTerm::hashes).collect();
+        let hashed_namespace = namespace.map(namespace_hash);
+        let rarest = &terms[self.rarest(&terms, hashed_namespace, max)?];
+        let satisfies_all = |(namespace, group): &(NamespaceHash, GroupHash)| {
+            let has = |label: &LabelHash| self.groups.contains(&(*label, *namespace, *group));
+            terms.iter().filter(|term| *term != rarest).all(|term| term.iter().any(has))
+        };
+        let mut paths: Vec<(&str, &str)> = self
+            .groups_with(rarest, hashed_namespace)
+            .filter(satisfies_all)
+            .filter_map(|(_, group)| Some((&**self.namespaces.get(&group)?, group)))
+            .filter(|(found, _)| namespace.is_none_or(|requested| requested == *found))
+            .flat_map(|(namespace, group)| self.names(group).map(move |name| (namespace, name)))
+            .take(max + 1)
+            .collect();
+        if paths.len() > max {
+            return None;
+        }
+        paths.sort_unstable();
+        // Two values of a term may have the same hash.
+        paths.dedup();
+        Some(paths)
+    }
+}
+
+impl Tree {
+    /// The sorted namespaces and names of the objects that may satisfy all terms. `None` if a scan
+    /// is cheaper.
+    pub(crate) fn find_by_labels(
+        &self,
+        namespace: Option<&str>,
+        terms: &[LabelTerm<'_>],
+        page_size: Option<usize>,
+    ) -> Option<Vec<(&str, &str)>> {
+        let mut max = self.objects.len() / SCAN_RATIO;
+        if let Some(page_size) = page_size {
+            // The index sorts all matches for each page, whereas a scan fills its page the sooner,
+            // the more objects match. Both cost the same at this number of matches.
+            max = max.min(max.saturating_mul(page_size).isqrt());
+        }
+        // Each group is tested against every value, so a selector with many values would otherwise
+        // cost far more than a scan.
+        let n_values: usize = terms.iter().map(|term| term.values.len()).sum();
+        max /= n_values.div_ceil(SCAN_RATIO).max(1);
+        self.labels.find(namespace, terms, max.max(MIN_SCAN_MATCHES))
     }
 }
 
 impl Snapshot {
     /// The objects of a namespace that have all of these labels, sorted by name.
-    pub fn by_labels(
+    pub fn by_labels<'a>(
         &self,
         resource: &ResourceId,
         namespace: &str,
-        labels: &[(&str, &str)],
+        labels: &[(&'a str, &'a str)],
     ) -> Vec<Arc<Object>> {
         let Some(tree) = self.tree(resource) else {
             return Vec::new();
@@ -178,12 +247,14 @@ impl Snapshot {
             let mut labels = labels.iter();
             labels.all(|(key, value)| object.header.label(key) == Some(*value))
         };
-        let max = (tree.objects.len() / SCAN_RATIO).max(MIN_SCAN_MATCHES);
-        let Some(names) = tree.labels.find(namespace, labels, max) else {
+        let term = |(key, value): &(&'a str, &'a str)| LabelTerm { key, values: vec![*value] };
+        let terms: Vec<LabelTerm<'_>> = labels.iter().map(term).collect();
+        let Some(paths) = tree.find_by_labels(Some(namespace), &terms, None) else {
             let all = self.list(resource, Some(namespace), None);
             return all.filter(has_labels).collect();
         };
-        names.into_iter().filter_map(|name| tree.get(namespace, name)).filter(has_labels).collect()
+        let found = paths.into_iter().filter_map(|(namespace, name)| tree.get(namespace, name));
+        found.filter(has_labels).collect()
     }
 }
 
@@ -245,9 +316,10 @@ mod tests {
         }
         assert_eq!((index.members.len(), index.groups.len()), (100, 20));
         let labels = [("tier", "web"), ("app", "3")];
-        let hashes = labels.map(|(key, value)| label_hash("default", key, value));
-        assert_eq!(index.rarest(&hashes), Some(hashes[1]));
-        assert_eq!(index.find("default", &labels, 10).unwrap().len(), 10);
-        assert_eq!(index.find("default", &labels, 9), None);
+        let terms = labels.map(|(key, value)| LabelTerm { key, values: vec![value] });
+        let hashes = terms.each_ref().map(LabelTerm::hashes);
+        assert_eq!(index.rarest(&hashes, None, 10), Some(1));
+        assert_eq!(index.find(Some("default"), &terms, 10).unwrap().len(), 10);
+        assert_eq!(index.find(Some("default"), &terms, 9), None);
     }
 }

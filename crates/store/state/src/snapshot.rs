@@ -3,7 +3,6 @@
 
 mod validate;
 
-use std::ops::Bound;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
@@ -11,7 +10,7 @@ use kontiki_base::resources::ResourceId;
 
 use crate::history::Change;
 use crate::quota::Usage;
-use crate::tree::{Indexed, Path, PathRef, Tree, lookup};
+use crate::tree::{Indexed, Path, Tree, lookup};
 use crate::{INDEXED_FIELDS, Key, LogIndex, Object, Revision, Term};
 
 /// All objects at one revision.
@@ -75,19 +74,9 @@ impl Snapshot {
         namespace: Option<&'a str>,
         after: Option<(&'a str, &'a str)>,
     ) -> impl Iterator<Item = Arc<Object>> + use<'a> {
-        let after = after.map(|(namespace, name)| PathRef(namespace, name));
-        let start = match (namespace, after) {
-            (Some(namespace), Some(after)) if after.0 < namespace => {
-                Bound::Included(PathRef(namespace, ""))
-            }
-            (_, Some(after)) => Bound::Excluded(after),
-            (Some(namespace), None) => Bound::Included(PathRef(namespace, "")),
-            (None, None) => Bound::Unbounded,
-        };
-        let tree = self.tree(resource);
-        tree.into_iter()
-            .flat_map(move |tree| tree.objects.range((start, Bound::Unbounded)))
-            .take_while(move |(path, _)| namespace.is_none_or(|ns| &*path.namespace == ns))
+        self.tree(resource)
+            .into_iter()
+            .flat_map(move |tree| tree.range(namespace, after))
             .map(|(path, entry)| entry.object(path))
     }
 

@@ -146,6 +146,11 @@ impl Store {
         self.0.state.write().rings.set_budget(budget_bytes);
     }
 
+    /// The limit that `set_event_budget` has set.
+    pub fn event_budget(&self) -> usize {
+        self.0.state.read().rings.budget_bytes()
+    }
+
     /// The memory that the events of all resources keep in use.
     pub fn event_bytes(&self) -> usize {
         self.0.state.read().rings.size_bytes()
@@ -280,6 +285,39 @@ mod tests {
         fn spawn_fan_out(&self, fan_out: FanOut) {
             self.fan_outs.lock().push(fan_out);
         }
+    }
+
+    #[test]
+    fn change_wakes_only_the_watches_of_its_labels_and_from_its_own_revision() {
+        const N_WATCHES: usize = 1000;
+        let store = Store::default();
+        let labels = |node: usize| -> Vec<(Arc<str>, Arc<str>)> {
+            vec![("app".into(), "agent".into()), ("node".into(), node.to_string().into())]
+        };
+        let watches = Vec::from_iter((0..N_WATCHES).map(|_| Arc::new(Watch::default())));
+        let listen = |(node, watch): (usize, &Arc<Watch>)| {
+            let namespace = (node % 2 == 1).then(|| Arc::from("a"));
+            let interest = Interest { namespace, labels: labels(node), ..Interest::resource(PODS) };
+            store.listen(&interest, watch.clone())
+        };
+        let _subscriptions = Vec::from_iter(watches.iter().enumerate().map(listen));
+        // The first watch of each scope has taken the slot of the common label.
+        let take_calls = || {
+            assert!(watches.iter().all(|watch| watch.fan_outs.lock().is_empty()));
+            let calls = watches.iter().map(|watch| std::mem::take(&mut *watch.calls.lock()));
+            Vec::from_iter(calls.enumerate().skip(2).filter(|(_, calls)| !calls.is_empty()))
+        };
+        let key = Key::new(PODS, "a", "x");
+        let header = |node| Header { labels: labels(node).into(), ..on_node("") };
+        let bytes = Bytes::from_static(b"{}");
+        let labelled = Op::Create { key: key.clone(), header: header(7), bytes: bytes.clone() };
+        apply(&store, vec![create("a", "other", ""), labelled]);
+        assert_eq!(take_calls(), [(7, vec![1])]);
+        let pre = Precondition::NONE;
+        apply(&store, vec![Op::Update { key: key.clone(), pre, header: header(8), bytes }]);
+        assert_eq!(take_calls(), [(7, vec![2]), (8, vec![2])]);
+        apply(&store, vec![Op::Delete { key, pre: Precondition::NONE }]);
+        assert_eq!(take_calls(), [(8, vec![3])]);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! Indexes contain keys instead of objects, so a status update only changes one tree.
 
 use std::cmp::Ordering;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use equivalent::Comparable;
@@ -108,6 +109,26 @@ impl Tree {
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = Arc<Object>> {
         self.objects.iter().map(|(path, entry)| entry.object(path))
+    }
+
+    /// The entries of one namespace or of all, starting after the given namespace and name.
+    pub(crate) fn range<'a>(
+        &'a self,
+        namespace: Option<&'a str>,
+        after: Option<(&'a str, &'a str)>,
+    ) -> impl Iterator<Item = (&'a Path, &'a Entry)> {
+        let after = after.map(|(namespace, name)| PathRef(namespace, name));
+        let start = match (namespace, after) {
+            (Some(namespace), Some(after)) if after.0 < namespace => {
+                Bound::Included(PathRef(namespace, ""))
+            }
+            (_, Some(after)) => Bound::Excluded(after),
+            (Some(namespace), None) => Bound::Included(PathRef(namespace, "")),
+            (None, None) => Bound::Unbounded,
+        };
+        self.objects
+            .range((start, Bound::Unbounded))
+            .take_while(move |(path, _)| namespace.is_none_or(|ns| &*path.namespace == ns))
     }
 
     /// Stores an object, replacing `previous`.

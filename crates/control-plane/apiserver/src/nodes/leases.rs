@@ -22,7 +22,7 @@ use crate::authz::node::node_of;
 use crate::request::selection::Selection;
 use crate::request::{Context, ListOptions, Page, Target, WatchEvent};
 use crate::server::ApiServer;
-use crate::verbs::list::history::View;
+use crate::verbs::list::view::View;
 use crate::verbs::watch::WatchStream;
 
 const NAMESPACE: &str = "kube-node-lease";
@@ -179,10 +179,9 @@ impl LeaseWatch {
         let name = selection.single(target).map(|(_, name)| name);
         let mut seen = Leases::new();
         if !sends_initial {
-            let snapshot = server.store().snapshot();
             let then = View::rewound(server.store(), NODES, revision);
-            let then = then.unwrap_or_else(|| View::now(snapshot.clone()));
-            for node in then.list(NODES, None, None) {
+            let then = then.unwrap_or_else(|| View::now(server.store(), NODES));
+            for node in then.list(None, None) {
                 if name.as_deref().is_none_or(|name| *name == *node.key.name) {
                     let key = Arc::clone(&node.key.name);
                     let renewed_ms = None;

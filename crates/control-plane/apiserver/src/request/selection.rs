@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use kontiki_apimachinery::selector::{FieldSelector, FieldTerm, LabelSelector, Lookup};
+use kontiki_apimachinery::selector::{FieldSelector, FieldTerm, LabelSelector, Lookup, Operator};
 use kontiki_base::status::Status;
 use kontiki_scheme::kind::Kind;
-use kontiki_state::{INDEXED_FIELDS, Object};
+use kontiki_state::{INDEXED_FIELDS, Interest, LabelTerm, Object, Query};
 
 use crate::request::{ListOptions, Target, WatchOptions};
 use crate::versions;
@@ -16,11 +16,15 @@ use crate::versions;
 pub(crate) struct Selection {
     labels: LabelSelector,
     fields: FieldSelector,
+    /// The namespace of the target, or else the one that the field selector requires.
+    namespace: Option<String>,
     /// The target's name, for a watch of one object.
     name: Option<String>,
     /// Set if the selected fields of a custom resource must be read from the object, because the
     /// header lacks them.
     custom_kind: Option<Kind>,
+    /// Whether a webhook converts the objects. It may change their labels and fields.
+    has_webhook: bool,
 }
 
 impl Selection {
@@ -56,7 +60,14 @@ impl Selection {
         let name = (!target.name.is_empty()).then(|| target.name.clone());
         let is_custom = |term: &FieldTerm| !term.field.starts_with("metadata.");
         let custom_kind = target.kind.definition().is_some() && fields.terms.iter().any(is_custom);
-        Ok(Self { labels, fields, name, custom_kind: custom_kind.then(|| target.kind.clone()) })
+        let custom_kind = custom_kind.then(|| target.kind.clone());
+        let namespace = match target.namespace.as_str() {
+            "" => fields.requires("metadata.namespace"),
+            namespace => Some(namespace),
+        };
+        let namespace = namespace.map(str::to_owned);
+        let has_webhook = target.kind.definition().is_some_and(|crd| crd.webhook.is_some());
+        Ok(Self { labels, fields, namespace, name, custom_kind, has_webhook })
     }
 
     pub(crate) fn matches(&self, object: &Object) -> bool {
@@ -81,9 +92,8 @@ impl Selection {
     }
 
     /// Whether objects must be converted by a webhook before the selectors can be applied.
-    pub(crate) fn needs_webhook(&self, kind: &Kind) -> bool {
-        let webhook = kind.definition().and_then(|crd| crd.webhook.as_ref());
-        webhook.is_some() && (self.custom_kind.is_some() || !self.labels.is_everything())
+    pub(crate) fn needs_webhook(&self) -> bool {
+        self.has_webhook && (self.custom_kind.is_some() || !self.labels.is_everything())
     }
 
     /// Namespace and name, when only one object can be selected.
@@ -96,15 +106,42 @@ impl Selection {
         Some((namespace.to_owned(), name.to_owned()))
     }
 
-    /// The field and value of a term that the store has an index for.
-    pub(crate) fn indexed_field(&self) -> Option<(Arc<str>, Arc<str>)> {
-        if self.custom_kind.is_some() {
-            return None;
+    /// The conditions that the store's indexes can answer. The query may find more objects than
+    /// are selected, but never fewer.
+    pub(crate) fn query(&self) -> Query<'_> {
+        let mut query = Query { namespace: self.namespace.as_deref(), ..Query::default() };
+        if self.custom_kind.is_none() {
+            let mut indexed = INDEXED_FIELDS.iter();
+            query.field = indexed.find_map(|field| Some((*field, self.fields.requires(field)?)));
         }
-        INDEXED_FIELDS.iter().find_map(|field| {
-            let value = self.fields.requires(field)?;
-            Some((Arc::from(*field), Arc::from(value)))
-        })
+        if !self.has_webhook {
+            for required in &self.labels.requirements {
+                if required.operator == Operator::In {
+                    let values = required.values.iter().map(String::as_str).collect();
+                    query.labels.push(LabelTerm { key: &required.key, values });
+                }
+            }
+        }
+        query
+    }
+
+    /// The changes that a watch with this selection has to be woken for.
+    pub(crate) fn interest(&self, target: &Target) -> Interest {
+        let all = Interest::resource(target.kind.resource().clone());
+        if let Some((namespace, name)) = self.single(target) {
+            return Interest { namespace: Some(namespace.into()), name: Some(name.into()), ..all };
+        }
+        let query = self.query();
+        let equalities = query.labels.iter().filter_map(|term| match term.values[..] {
+            [value] => Some((Arc::from(term.key), Arc::from(value))),
+            _ => None,
+        });
+        Interest {
+            namespace: query.namespace.map(Arc::from),
+            field: query.field.map(|(field, value)| (field.into(), value.into())),
+            labels: equalities.collect(),
+            ..all
+        }
     }
 }
 

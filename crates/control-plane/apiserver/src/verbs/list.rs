@@ -1,7 +1,7 @@
 //! List: a page of a collection at one revision.
 //!
-//! All pages of a list show the state at the revision of the first page. That snapshot is kept for
-//! a while. On another replica, or after it was dropped, the state is reconstructed from recent
+//! All pages of a list show the state at the revision of the first page. That state is kept for a
+//! while. On another replica, or after it was dropped, the state is reconstructed from recent
 //! events. If they are gone too, or the token is older than the time for which upstream keeps
 //! history, the client gets a 410 with a token to continue at the current revision.
 //!
@@ -11,6 +11,7 @@
 pub(crate) mod history;
 pub(crate) mod items;
 pub(crate) mod page_token;
+pub(crate) mod view;
 
 use std::sync::Arc;
 
@@ -19,16 +20,16 @@ use kontiki_base::limits;
 use kontiki_base::resources::ResourceId;
 use kontiki_base::status::{Reason, Status};
 use kontiki_replication::Lane;
-use kontiki_state::{Header, Key, Object, Op, Precondition, Revision};
+use kontiki_state::{Header, Key, Object, Op, Precondition, Query, Revision};
 
 use crate::authn::service_accounts::limit_key;
 use crate::request::consistency::ReadConsistency;
 use crate::request::selection::Selection;
 use crate::request::{Context, ListOptions, Page, RevisionMatch, Target};
 use crate::server::ApiServer;
-use crate::verbs::list::history::View;
 use crate::verbs::list::items::{Items, Remainder};
 use crate::verbs::list::page_token::PageToken;
+use crate::verbs::list::view::View;
 use crate::versions::converted_size;
 
 const TOO_OLD: &str = "The provided continue parameter is too old to display a consistent list result. You can start \
@@ -90,7 +91,7 @@ impl ApiServer {
             return Ok(whole_list(view, target, token));
         }
         let now_ms = self.now_unix_ms();
-        let page = if selection.needs_webhook(&target.kind) {
+        let page = if selection.needs_webhook() {
             self.list_converted(&view, target, &selection, token.as_ref(), options).await?
         } else {
             take_page(&view, target, &selection, token.as_ref(), options, now_ms)
@@ -127,7 +128,7 @@ impl ApiServer {
                 }
             }
         }
-        Ok(View::now(self.store().snapshot()))
+        Ok(View::now(self.store(), target.kind.resource()))
     }
 
     async fn view_of_token(
@@ -140,7 +141,7 @@ impl ApiServer {
         // remainder.
         let Some(revision) = token.revision else {
             self.read_barrier(context).await?;
-            return Ok(View::now(self.store().snapshot()));
+            return Ok(View::now(self.store(), target.kind.resource()));
         };
         self.wait_revision(revision).await?;
         // A token without a creation time does not expire by age.
@@ -202,7 +203,6 @@ fn whole_list(view: View, target: &Target, token: Option<PageToken>) -> Page {
         revision: view.revision(),
         items: Items::unread(Remainder {
             view,
-            resource: target.kind.resource().clone(),
             namespace: namespace(target).map(str::to_owned),
             after: token.map(|token| (token.namespace, token.name)),
         }),
@@ -222,7 +222,7 @@ fn take_page(
     let mut items: Vec<Arc<Object>> = Vec::new();
     let mut page = Page { revision: view.revision(), ..Page::default() };
     if let Some((namespace, name)) = selection.single(target) {
-        let found = view.find(target.kind.resource(), &namespace, &name);
+        let found = view.find(&namespace, &name);
         items.extend(found.filter(|object| selection.matches(object)));
         page.items = items.into();
         return page;
@@ -230,7 +230,12 @@ fn take_page(
     let mut n_seen = 0u64;
     let mut n_bytes = 0;
     let mut more = false;
-    for object in candidates(view, target, selection, token) {
+    let query = Query {
+        after: token.map(position),
+        page_size: usize::try_from(options.limit).ok().filter(|limit| *limit > 0),
+        ..selection.query()
+    };
+    for object in view.candidates(&query) {
         if selection.matches(&object) {
             if options.is_full(items.len(), n_bytes) {
                 more = true;
@@ -261,40 +266,11 @@ fn take_page(
     page
 }
 
-/// The objects after a token, in order: all of them, or those that an index finds for the
-/// selection.
-fn candidates<'a>(
-    view: &'a View,
-    target: &'a Target,
-    selection: &Selection,
-    token: Option<&'a PageToken>,
-) -> Box<dyn Iterator<Item = Arc<Object>> + 'a> {
-    let resource = target.kind.resource();
-    let namespace = namespace(target);
-    let after = token.map(position);
-    let indexed = selection.indexed_field().and_then(|field| view.by_index(resource, &field));
-    match indexed {
-        Some(objects) => Box::new(objects.into_iter().filter(move |object| {
-            let object_namespace = &*object.key.namespace;
-            let name = &*object.key.name;
-            namespace.is_none_or(|requested| object_namespace == requested)
-                && after.is_none_or(|after| (object_namespace, name) > after)
-        })),
-        None => Box::new(view.list(resource, namespace, after)),
-    }
-}
-
 /// The number of objects after a token. Tokens contain it, so that only the first page has to
 /// count.
 fn count(view: &View, target: &Target, token: Option<&PageToken>) -> u64 {
-    let resource = target.kind.resource();
-    match (token.and_then(|token| token.left), token, namespace(target)) {
-        (Some(left), ..) => left,
-        (None, None, None) => view.count(resource),
-        (None, token, namespace) => {
-            view.list(resource, namespace, token.map(position)).count() as u64
-        }
-    }
+    let left = token.and_then(|token| token.left);
+    left.unwrap_or_else(|| view.count(namespace(target), token.map(position)) as u64)
 }
 
 /// `None` for all namespaces, and for cluster-scoped kinds.

@@ -20,7 +20,7 @@ use kontiki_base::metrics::METRICS;
 use kontiki_base::random::{Random, SystemRandom};
 use kontiki_base::status::Status;
 use kontiki_scheme::kind::Kind;
-use kontiki_state::{Hold, RemoteHistory, Revision, Snapshot};
+use kontiki_state::{Hold, IndexedCollection, RemoteHistory, Revision};
 use tokio::time::Instant;
 
 use crate::authn::service_accounts::limit_key;
@@ -124,7 +124,7 @@ impl ApiServer {
             _ => snapshot.revision(),
         };
         let plan = Plan {
-            initial: sends_initial.then_some(snapshot),
+            initial: sends_initial.then(|| snapshot.indexed(target.kind.resource())),
             marks_initial_end: options.bookmarks && options.send_initial_events == Some(true),
             ..Plan::following(options, &*self.options().random)
         };
@@ -133,7 +133,7 @@ impl ApiServer {
 
     /// The events of a watch, in the version of its kind.
     fn event_stream(&self, kind: &Kind, started: StartedWatch) -> WatchStream {
-        if started.reader.needs_webhook(kind) {
+        if started.reader.needs_webhook() {
             return self.converted_events(kind, started);
         }
         let events = stream(started);
@@ -182,7 +182,7 @@ pub(crate) fn follow_relay(
 }
 
 pub(crate) struct Plan {
-    pub(crate) initial: Option<Snapshot>,
+    pub(crate) initial: Option<IndexedCollection>,
     pub(crate) marks_initial_end: bool,
     pub(crate) bookmarks: bool,
     bookmark_interval: Duration,
@@ -220,8 +220,8 @@ fn stream(
         let timer = tokio::time::sleep(plan.timeout);
         tokio::pin!(timer);
         let end = timer.deadline();
-        if let Some(snapshot) = plan.initial {
-            for object in reader.initial(&snapshot) {
+        if let Some(objects) = plan.initial {
+            for object in reader.initial(&objects) {
                 METRICS.watch_events_total.inc();
                 yield Ok(WatchEvent::Added(object));
             }

@@ -12,9 +12,8 @@ use kontiki_base::limits;
 use kontiki_base::resources::ResourceId;
 use kontiki_base::status::Status;
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_scheme::kind::Kind;
 use kontiki_state::{
-    Event, EventKind, FanOut, History, Hold, Interest, Listener, Object, Revision, Snapshot,
+    Event, EventKind, FanOut, History, Hold, IndexedCollection, Listener, Object, Revision,
     Subscription,
 };
 use tokio::runtime::Handle;
@@ -107,16 +106,7 @@ impl WatchReader {
         let resource = target.kind.resource().clone();
         let single = selection.single(target);
         let namespace = (!target.namespace.is_empty()).then(|| target.namespace.clone());
-        let interest = Interest {
-            resource: Some(resource.clone()),
-            namespace: single
-                .as_ref()
-                .map(|(ns, _)| ns.as_str())
-                .or(namespace.as_deref())
-                .map(Arc::from),
-            name: single.as_ref().map(|(_, name)| Arc::from(name.as_str())),
-            field: selection.indexed_field(),
-        };
+        let interest = selection.interest(target);
         // Start as notified, so that events from before the subscription are read from the watch's
         // cursor.
         let notifications = Arc::new(Notifications {
@@ -147,29 +137,25 @@ impl WatchReader {
 
     pub(crate) fn initial<'a>(
         &'a self,
-        snapshot: &'a Snapshot,
+        objects: &'a IndexedCollection,
     ) -> impl Iterator<Item = Arc<Object>> + Send + 'a {
-        self.candidates(snapshot).filter(|object| self.selection.matches(object))
+        self.candidates(objects).filter(|object| self.selection.matches(object))
     }
 
-    /// The objects in the watch's namespace, or the one that it names, before selectors are
-    /// applied.
+    /// The objects that the indexes find for the watch, before its selectors are applied.
     pub(crate) fn candidates<'a>(
         &'a self,
-        snapshot: &'a Snapshot,
+        objects: &'a IndexedCollection,
     ) -> Box<dyn Iterator<Item = Arc<Object>> + Send + 'a> {
         match &self.single {
-            Some((namespace, name)) => {
-                let found = snapshot.find(&self.resource, namespace, name);
-                Box::new(found.into_iter())
-            }
-            None => Box::new(snapshot.list(&self.resource, self.namespace.as_deref(), None)),
+            Some((namespace, name)) => Box::new(objects.find(namespace, name).into_iter()),
+            None => objects.candidates(&self.selection.query()),
         }
     }
 
     /// Whether objects must be converted by a webhook before the selectors can be applied.
-    pub(crate) fn needs_webhook(&self, kind: &Kind) -> bool {
-        self.selection.needs_webhook(kind)
+    pub(crate) fn needs_webhook(&self) -> bool {
+        self.selection.needs_webhook()
     }
 
     /// Whether an initial object matches the selectors.
@@ -243,6 +229,47 @@ impl WatchReader {
                 // matching.
                 Some(WatchEvent::Deleted(Arc::new(previous.with_revision(event.revision))))
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_base::resources::PODS;
+    use serde_json::json;
+
+    use super::*;
+    use crate::testing::{self, collection, create, pod};
+
+    #[tokio::test]
+    async fn watch_reads_only_the_objects_and_changes_that_it_selects() {
+        let server = testing::server().await;
+        let create_pod = async |name: &str, node: &str| {
+            let mut pod = pod(name);
+            pod["metadata"]["labels"] = json!({"node": node});
+            pod["spec"]["nodeName"] = json!(node);
+            create(&server, "pods", "default", pod).await;
+        };
+        create_pod("mine", "n1").await;
+        create_pod("other", "n2").await;
+        let selectors = [(None, Some("spec.nodeName=n1")), (Some("node=n1"), None)];
+        let mut readers = Vec::new();
+        for namespace in ["", "default"] {
+            for (labels, fields) in selectors {
+                let target = collection("pods", namespace);
+                let selection = Selection::parse(&target, labels, fields).unwrap();
+                let reader = WatchReader::new(Arc::new(server.store().clone()), &target, selection);
+                let pods = server.store().snapshot().indexed(PODS);
+                assert_eq!(reader.candidates(&pods).count(), 1, "{labels:?} {fields:?}");
+                reader.notifications.take();
+                readers.push(reader);
+            }
+        }
+        create_pod("another", "n2").await;
+        assert!(readers.iter().all(|reader| reader.notifications.is_empty()));
+        create_pod("mine-too", "n1").await;
+        for reader in &readers {
+            assert_eq!(reader.next_batch(&mut 0).unwrap().events.len(), 1);
         }
     }
 }

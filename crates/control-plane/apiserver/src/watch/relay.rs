@@ -52,13 +52,11 @@ pub trait Replicas: Send + Sync + 'static {
 #[derive(Debug, Clone)]
 pub struct Watches(Arc<ConcurrencyLimiter>);
 
-impl Default for Watches {
-    fn default() -> Self {
-        Self(crate::watch::limiter())
-    }
-}
-
 impl Watches {
+    pub fn new(max_watches: usize) -> Self {
+        Self(crate::watch::limiter(max_watches))
+    }
+
     /// Continues a watch that a replica has started, after revision `from`.
     pub fn follow(
         &self,

@@ -1,10 +1,13 @@
 //! Tests of list: selectors, consistent pagination and resource versions.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_apiserver::testing::{self, admin, collection, create, object, pod};
 use kontiki_apiserver::{ApiServer, ListOptions, Page, RevisionMatch};
 use kontiki_base::limits::CONTINUE_TTL;
+use kontiki_base::random::{Random as _, SeededRandom};
+use kontiki_base::resources::SECRETS;
 use kontiki_base::status::{Reason, Status};
 use serde_json::json;
 
@@ -148,6 +151,83 @@ async fn selectors_select_by_labels_and_fields() {
             "{labels:?} {fields:?}"
         );
     }
+}
+
+#[tokio::test]
+async fn label_index_serves_pages_across_namespaces_and_at_past_revisions() {
+    let server = testing::server().await;
+    let label = |app: &str| json!({"metadata": {"labels": {"app": app}}});
+    let objects = [("default", "b", "web"), ("default", "c", "db"), ("other", "a", "web")];
+    create_empty(&server, "namespaces", "", "other").await;
+    for (namespace, name, app) in objects {
+        create_empty(&server, "configmaps", namespace, name).await;
+        merge(&server, &object("configmaps", namespace, name), label(app)).await;
+    }
+    let then = server.store().revision();
+    merge(&server, &object("configmaps", "default", "b"), label("db")).await;
+    merge(&server, &object("configmaps", "default", "c"), label("web")).await;
+    for (revision, expected) in [(None, "c"), (Some(then.to_string()), "b")] {
+        let page = async |resource_version, continue_| {
+            let label_selector = Some("app=web".to_owned());
+            let options = ListOptions { limit: 1, label_selector, ..ListOptions::default() };
+            let options = ListOptions { resource_version, continue_, ..options };
+            server.list(&admin(), &collection("configmaps", ""), &options).await.unwrap()
+        };
+        let first = page(revision, None).await;
+        assert_eq!(names(&first), [expected]);
+        let second = page(None, Some(first.continue_)).await;
+        assert_eq!((names(&second), second.continue_.as_str()), (vec!["a"], ""));
+    }
+}
+
+#[tokio::test]
+async fn first_page_keeps_no_objects_of_other_kinds() {
+    let server = testing::server().await;
+    server.store().set_event_budget(0);
+    create_five_config_maps(&server).await;
+    create_empty(&server, "secrets", "default", "other").await;
+    let secret =
+        Arc::downgrade(&server.store().snapshot().find(SECRETS, "default", "other").unwrap());
+    let options = ListOptions { limit: 1, ..ListOptions::default() };
+    assert!(!list(&server, "configmaps", options).await.unwrap().continue_.is_empty());
+    remove(&server, "secrets", "default", "other").await;
+    assert_eq!(secret.strong_count(), 0);
+}
+
+#[tokio::test]
+async fn lists_expire_when_their_replaced_objects_exceed_the_budget() {
+    const MIB: usize = 1 << 20;
+    let server = testing::server().await;
+    server.store().set_event_budget(2 * MIB);
+    create_five_config_maps(&server).await;
+    let random = SeededRandom::new(1);
+    let rewrite = async |name: &str| {
+        let digits = (0..MIB / 32).map(|_| format!("{:016x}", random.bits()));
+        let content = json!({"data": {"x": String::from_iter(digits)}});
+        merge(&server, &object("configmaps", "default", name), content).await;
+    };
+    let page = async |continue_: Option<&str>| {
+        let continue_ = continue_.map(str::to_owned);
+        list(&server, "configmaps", ListOptions { limit: 1, continue_, ..ListOptions::default() })
+            .await
+    };
+    let of_small_objects = page(None).await.unwrap().continue_;
+    for name in ["a", "b"] {
+        rewrite(name).await;
+    }
+    let of_large_objects = page(None).await.unwrap().continue_;
+    for name in ["a", "b"] {
+        rewrite(name).await;
+    }
+    // The watch history still has the same objects.
+    server.trim_watch_history();
+    assert!(page(Some(&of_large_objects)).await.is_ok());
+    for _ in 0..5 {
+        rewrite("a").await;
+    }
+    server.trim_watch_history();
+    assert_eq!(page(Some(&of_large_objects)).await.unwrap_err().reason, Reason::Expired);
+    assert!(page(Some(&of_small_objects)).await.is_ok());
 }
 
 #[tokio::test]

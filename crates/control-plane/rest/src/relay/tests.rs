@@ -126,7 +126,7 @@ impl Gateway {
     }
 
     fn with(replicas: Arc<FakeReplicas>) -> Self {
-        let router = router(replicas.clone(), HISTORY_BYTES);
+        let router = router(replicas.clone(), HISTORY_BYTES, kontiki_base::limits::WATCHES);
         Self { replicas, router }
     }
 

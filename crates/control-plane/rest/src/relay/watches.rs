@@ -25,10 +25,15 @@ use crate::routing::route::{ParsedRequest, Route, is_watch};
 use crate::server::graceful_shutdown::LongRunning;
 
 /// State shared by all watches of the gateway.
-#[derive(Default)]
 pub struct SharedWatchState {
     watches: Watches,
     frame_cache: Arc<FrameCache>,
+}
+
+impl SharedWatchState {
+    pub fn new(max_watches: usize) -> Self {
+        Self { watches: Watches::new(max_watches), frame_cache: Arc::default() }
+    }
 }
 
 /// A parsed watch request that the gateway can serve from a ring.

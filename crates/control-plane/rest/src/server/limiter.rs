@@ -31,11 +31,16 @@ const SPARE_PERMITS: usize = 256;
 /// connections are evicted first.
 const HANDSHAKE_RESERVE_DIVISOR: usize = 8;
 
+/// Pods authenticate with tokens, so every pod of a DaemonSet that watches the API has a connection
+/// without a certificate. The limit of these connections therefore grows with that of watches.
+const WATCHES_PER_CONNECTION: usize = 2;
+
 /// Hands out a permit for each connection. Clones share the permits.
 #[derive(Clone)]
 pub struct ConnectionLimiter {
     all: Arc<Semaphore>,
     n_spare: usize,
+    max_uncertified: usize,
     uncertified: Arc<Mutex<Pool>>,
 }
 
@@ -74,19 +79,23 @@ struct Member {
 }
 
 impl ConnectionLimiter {
-    /// Creates a limiter for a process whose `RLIMIT_NOFILE` is `n_files`.
-    pub fn for_open_file_limit(n_files: usize) -> Self {
+    /// Creates a limiter for a process whose `RLIMIT_NOFILE` is `n_files`, and that serves up to
+    /// `max_watches` watches.
+    pub fn new(n_files: usize, max_watches: usize) -> Self {
+        let max_uncertified = CONNECTIONS.max(max_watches / WATCHES_PER_CONNECTION);
         let available = n_files - RESERVED_FILES.min(n_files / 2);
-        let total = available.min(CONNECTIONS + CERTIFIED_CONNECTIONS);
+        let total = available.min(max_uncertified + CERTIFIED_CONNECTIONS);
         let n_spare = SPARE_PERMITS.min(total / 8);
-        Self { all: Arc::new(Semaphore::new(total)), n_spare, uncertified: Arc::default() }
+        let all = Arc::new(Semaphore::new(total));
+        Self { all, n_spare, max_uncertified, uncertified: Arc::default() }
     }
 
     /// Acquires a permit for a newly accepted connection. `None` if no room can be made for it.
     pub(super) fn admit(&self, peer: IpAddr) -> Option<ConnectionPermit> {
         let total = Arc::clone(&self.all).try_acquire_owned().ok()?;
         let mut pool = lock(&self.uncertified);
-        if pool.holders.len() >= CONNECTIONS || self.all.available_permits() < self.n_spare {
+        if pool.holders.len() >= self.max_uncertified || self.all.available_permits() < self.n_spare
+        {
             pool.evict();
         }
         pool.last_id += 1;
@@ -202,6 +211,8 @@ fn lock(pool: &Mutex<Pool>) -> MutexGuard<'_, Pool> {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_base::limits::WATCHES;
+
     use super::*;
 
     fn connect(limiter: &ConnectionLimiter, host: u8, account: Option<&str>) -> ConnectionPermit {
@@ -224,7 +235,7 @@ mod tests {
     #[test]
     fn connections_of_one_namespace_displace_only_its_own() {
         for is_authenticated in [true, false] {
-            let limiter = ConnectionLimiter::for_open_file_limit(1 << 20);
+            let limiter = ConnectionLimiter::new(1 << 20, WATCHES);
             let mut blue = Vec::from_iter((0..200).map(|_| connect(&limiter, 1, Some("blue:a"))));
             // Each address and each account of the flood has fewer connections than `blue`.
             let red = Vec::from_iter((0..CONNECTIONS).map(|idx| {
@@ -238,8 +249,16 @@ mod tests {
     }
 
     #[test]
+    fn process_that_takes_more_watches_takes_more_connections_with_tokens() {
+        let limiter = ConnectionLimiter::new(1 << 20, 65_536);
+        let add_on = |_| connect(&limiter, 1, Some("kube-system:add-on"));
+        let connections = Vec::from_iter((0..33_000).map(add_on));
+        assert_eq!(n_open(&connections), 32_768);
+    }
+
+    #[test]
     fn stalled_handshakes_leave_room_for_all_nodes() {
-        let limiter = ConnectionLimiter::for_open_file_limit(1 << 20);
+        let limiter = ConnectionLimiter::new(1 << 20, WATCHES);
         let stalled = Vec::from_iter((0..=CONNECTIONS).map(|_| connect(&limiter, 1, None)));
         assert_eq!(n_open(&stalled), CONNECTIONS);
         assert!(fill_with_nodes(&limiter) >= kontiki_base::limits::SESSIONS);
@@ -249,7 +268,7 @@ mod tests {
 
     #[test]
     fn many_small_users_leave_room_for_handshakes() {
-        let limiter = ConnectionLimiter::for_open_file_limit(1024);
+        let limiter = ConnectionLimiter::new(1024, WATCHES);
         let of_user = |idx| connect(&limiter, 1, Some(&format!("team-{idx}:default")));
         let _users = Vec::from_iter((0..448).map(of_user));
         let handshakes = Vec::from_iter((0..50).map(|_| connect(&limiter, 2, None)));
@@ -259,7 +278,7 @@ mod tests {
     #[test]
     fn file_descriptors_are_reserved() {
         for (n_files, n_connections) in [(1024, 512), (20_000, 20_000 - RESERVED_FILES)] {
-            let limiter = ConnectionLimiter::for_open_file_limit(n_files);
+            let limiter = ConnectionLimiter::new(n_files, WATCHES);
             assert_eq!(fill_with_nodes(&limiter), n_connections);
         }
     }

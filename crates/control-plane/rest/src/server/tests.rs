@@ -4,6 +4,7 @@ use axum::Router;
 use futures::{FutureExt as _, StreamExt as _};
 use http::{HeaderMap, StatusCode};
 use hyper::client::conn::http2;
+use kontiki_base::limits::WATCHES;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
 use tokio::io::AsyncReadExt as _;
 use tokio_rustls::TlsConnector;
@@ -88,7 +89,7 @@ async fn start_server_with_files(router: Router, n_files: usize) -> TestServer {
     let (stop, stopped) = tokio::sync::oneshot::channel();
     let unavailable = watch::Sender::new(false);
     let state = ListenerState {
-        limiter: ConnectionLimiter::for_open_file_limit(n_files),
+        limiter: ConnectionLimiter::new(n_files, WATCHES),
         connections: OpenConnections::default(),
         unavailable: unavailable.subscribe(),
     };

@@ -15,7 +15,7 @@ const DECODED_FACTOR: usize = 2;
 impl Object {
     /// The memory of this object, without what many objects share: interned strings, and the base
     /// of a delta.
-    pub(crate) fn memory_bytes(&self) -> usize {
+    pub fn memory_bytes(&self) -> usize {
         match self.content.delta_bytes() {
             Some(_) => self.unshared_bytes(),
             None => self.unshared_bytes() + self.size_bytes(),

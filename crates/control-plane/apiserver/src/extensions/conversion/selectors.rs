@@ -15,8 +15,8 @@ use tokio::time::Instant;
 use crate::request::selection::Selection;
 use crate::request::{ListOptions, Page, Target, WatchEvent};
 use crate::server::ApiServer;
-use crate::verbs::list::history::View;
 use crate::verbs::list::page_token::PageToken;
+use crate::verbs::list::view::View;
 use crate::verbs::watch::{BOOKMARK_INTERVAL, StartedWatch, WatchStream};
 use crate::watch::feed::{Start, chunk_by_size};
 
@@ -30,7 +30,6 @@ impl ApiServer {
         token: Option<&PageToken>,
         options: &ListOptions,
     ) -> Result<Page, Status> {
-        let resource = target.kind.resource();
         let namespace = (!target.namespace.is_empty()).then_some(target.namespace.as_str());
         let single = selection.single(target);
         let mut last = token.map(|token| (token.namespace.clone(), token.name.clone()));
@@ -39,10 +38,10 @@ impl ApiServer {
         let mut more = false;
         loop {
             let objects: Vec<Arc<Object>> = if let Some((namespace, name)) = &single {
-                view.find(resource, namespace, name).into_iter().collect()
+                view.find(namespace, name).into_iter().collect()
             } else {
                 let after = last.as_ref().map(|(permit, name)| (&**permit, &**name));
-                view.list(resource, namespace, after).take(CONVERTED_OBJECTS).collect()
+                view.list(namespace, after).take(CONVERTED_OBJECTS).collect()
             };
             let is_last = single.is_some() || objects.len() < CONVERTED_OBJECTS;
             last = objects.last().map(|object| key_parts(object));
@@ -91,8 +90,8 @@ impl ApiServer {
         let end = tokio::time::sleep(plan.timeout);
         let events = async_stream::try_stream! {
             let _permit = permit;
-            if let Some(snapshot) = plan.initial {
-                let all: Vec<Arc<Object>> = reader.candidates(&snapshot).collect();
+            if let Some(objects) = plan.initial {
+                let all: Vec<Arc<Object>> = reader.candidates(&objects).collect();
                 for chunk in chunk_by_size(all, |object| object.size_bytes()) {
                     for object in server.convert_feed_objects(&kind, chunk).await? {
                         if reader.selects(&object) {

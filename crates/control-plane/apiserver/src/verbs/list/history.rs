@@ -1,18 +1,27 @@
-//! Recent states of the store, for lists that are continued with a token: snapshots that are kept
-//! for a while, and states that are reconstructed from the watch ring.
+//! Keeps the views of lists that may be continued with a token.
+//!
+//! A view keeps the old state of each object of its resource that changes afterwards. The watch
+//! history keeps the same states, so they cost nothing while the history reaches back to the view.
+//! Whatever the views keep beyond the history has a budget.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Bound;
-use std::sync::Arc;
 
 use kontiki_base::limits;
 use kontiki_base::resources::ResourceId;
-use kontiki_state::{Hold, Object, Revision, Snapshot, Store};
+use kontiki_state::{Hold, IndexedCollection, Revision, Store, Superseded};
 use parking_lot::Mutex;
 
-/// Maximum number of retained views. Each one pins old versions of objects in memory.
+use crate::verbs::list::view::View;
+
+/// Maximum number of retained views.
 const VIEWS: usize = 64;
+/// The budget of all views is that of the watch history, divided by this.
+const BUDGET_DIVISOR: usize = 4;
+/// An estimate of the tree nodes that the store copies for one change.
+const TREE_BYTES_PER_CHANGE: usize = 1024;
+/// An estimate of an object's share of the tree and its indexes.
+const TREE_BYTES_PER_OBJECT: usize = 128;
 
 /// The views of lists that are read in pages, least recently used first.
 #[derive(Debug, Default)]
@@ -29,11 +38,14 @@ struct RetainedView {
     /// Holds the events since the view for the watch that follows the list. `None` after the last
     /// page.
     hold: Option<Hold>,
+    footprint: Footprint,
+    /// The memory that counted against the budget at the last trim.
+    size_bytes: usize,
 }
 
 impl RetainedView {
     fn is_of(&self, resource: &ResourceId, revision: Revision) -> bool {
-        self.view.revision == revision && self.resource == *resource
+        self.view.revision() == revision && self.resource == *resource
     }
 }
 
@@ -47,25 +59,28 @@ impl History {
         view: View,
         now_unix_ms: u64,
     ) {
-        let revision = view.revision;
-        let new = RetainedView {
+        let revision = view.revision();
+        let hold = Some(store.hold(resource, revision));
+        let mut kept = self.0.lock();
+        let own = kept.iter().position(|it| *it.owner == *owner && it.is_of(resource, revision));
+        if let Some(earlier) = own.and_then(|idx| kept.remove(idx)) {
+            kept.push_back(RetainedView { used_unix_ms: now_unix_ms, hold, ..earlier });
+            return;
+        }
+        let evicted = if kept.len() >= VIEWS { least_needed(&kept) } else { None };
+        let evicted = evicted.and_then(|idx| kept.remove(idx));
+        kept.push_back(RetainedView {
             owner: owner.into(),
             resource: resource.clone(),
+            footprint: Footprint::new(&view),
             view,
             used_unix_ms: now_unix_ms,
-            hold: Some(store.hold(resource, revision)),
-        };
-        let mut kept = self.0.lock();
-        let mut replaced =
-            kept.iter().position(|it| *it.owner == *owner && it.is_of(resource, revision));
-        if replaced.is_none() && kept.len() >= VIEWS {
-            replaced = least_needed(&kept);
-        }
-        let replaced = replaced.and_then(|idx| kept.remove(idx));
-        kept.push_back(new);
-        // Freeing a snapshot takes time, so release the lock first.
+            hold,
+            size_bytes: 0,
+        });
+        // Freeing a view takes time, so release the lock first.
         drop(kept);
-        drop(replaced);
+        drop(evicted);
     }
 
     /// Notes that a list has reached its last page. Its view stays, for a repeated request or
@@ -82,15 +97,38 @@ impl History {
         self.0.lock().iter().find(|it| it.is_of(resource, revision)).map(|it| it.view.clone())
     }
 
-    /// Drops the views whose continue tokens have expired.
-    pub(crate) fn expire(&self, now_unix_ms: u64) {
+    /// Drops the views whose continue tokens have expired, and those that exceed the budget.
+    pub(crate) fn trim(&self, store: &Store, now_unix_ms: u64) {
         let ttl_ms = limits::CONTINUE_TTL.as_millis() as u64;
         let is_live = |it: &RetainedView| now_unix_ms.saturating_sub(it.used_unix_ms) < ttl_ms;
         let mut kept = self.0.lock();
         let (live, expired): (VecDeque<_>, VecDeque<_>) = kept.drain(..).partition(is_live);
         *kept = live;
+        measure(&mut kept, store);
+        let evicted = evict_to_budget(&mut kept, store.event_budget() / BUDGET_DIVISOR);
         drop(kept);
-        drop(expired);
+        drop((expired, evicted));
+    }
+}
+
+/// Updates the sizes of all views. The cost follows the number of changes since the last call.
+fn measure(kept: &mut VecDeque<RetainedView>, store: &Store) {
+    let snapshot = store.snapshot();
+    // Views of one resource that were last measured together see the same changes.
+    let mut changes = BTreeMap::new();
+    for RetainedView { resource, view, footprint, size_bytes, .. } in kept {
+        let current = snapshot.indexed(resource);
+        let since_counted = changes
+            .entry((resource.clone(), footprint.counted.revision()))
+            .or_insert_with(|| footprint.counted.superseded_in(&current));
+        for change in since_counted {
+            footprint.add(view, *change);
+        }
+        footprint.counted = current;
+        *size_bytes = footprint.tree_bytes(view);
+        if store.events_since(resource, view.revision(), 1).is_err() {
+            *size_bytes += footprint.object_bytes;
+        }
     }
 }
 
@@ -103,120 +141,50 @@ fn least_needed(kept: &VecDeque<RetainedView>) -> Option<usize> {
     })
 }
 
-type ObjectKey = (Arc<str>, Arc<str>);
-
-/// One resource at one revision: a snapshot in which later changes are reverted.
-#[derive(Debug, Clone)]
-pub(crate) struct View {
-    snapshot: Snapshot,
-    revision: Revision,
-    /// The state at `revision` of each object that changed since; `None` if it did not exist.
-    reverted: Arc<BTreeMap<ObjectKey, Option<Arc<Object>>>>,
+/// Removes views until the others take at most `budget_bytes`, and returns them. The views of
+/// finished lists go first, and larger ones before smaller ones.
+fn evict_to_budget(kept: &mut VecDeque<RetainedView>, budget_bytes: usize) -> Vec<RetainedView> {
+    let mut evicted = Vec::new();
+    while kept.iter().map(|it| it.size_bytes).sum::<usize>() > budget_bytes {
+        let costly = (0..kept.len()).filter(|idx| kept[*idx].size_bytes > 0);
+        let next = costly.max_by_key(|idx| (kept[*idx].hold.is_none(), kept[*idx].size_bytes));
+        evicted.extend(next.and_then(|idx| kept.remove(idx)));
+    }
+    evicted
 }
 
-impl View {
-    pub(crate) fn now(snapshot: Snapshot) -> Self {
-        Self { revision: snapshot.revision(), snapshot, reverted: Arc::default() }
+/// Counts what a view keeps in memory although the store has replaced it.
+#[derive(Debug)]
+struct Footprint {
+    /// The state of the resource up to which its changes have been counted.
+    counted: IndexedCollection,
+    n_changes: usize,
+    object_bytes: usize,
+}
+
+impl Footprint {
+    fn new(view: &View) -> Self {
+        let counted = view.collection().clone();
+        Self { counted, n_changes: 0, object_bytes: view.reverted_bytes() }
     }
 
-    /// The view at a past revision, or `None` if the watch ring no longer reaches back that far.
-    pub(crate) fn rewound(
-        store: &Store,
-        resource: &ResourceId,
-        revision: Revision,
-    ) -> Option<Self> {
-        let snapshot = store.snapshot();
-        if snapshot.revision() == revision {
-            return Some(Self::now(snapshot));
-        }
-        let mut reverted = BTreeMap::new();
-        let mut cursor = revision;
-        while cursor < snapshot.revision() {
-            // Read in batches, because reading events delays the application of log entries.
-            let events = store.events_since(resource, cursor, limits::WATCH_BATCH).ok()?;
-            cursor = events.last().map_or(Revision::MAX, |last| last.revision);
-            // Only the first event of an object after `revision` has its state at that revision.
-            for event in events.iter().filter(|event| event.revision <= snapshot.revision()) {
-                let key = &event.object.key;
-                let object_key = (Arc::clone(&key.namespace), Arc::clone(&key.name));
-                reverted.entry(object_key).or_insert_with(|| event.previous.clone());
+    /// Counts a change that was made after `counted`.
+    fn add(&mut self, view: &View, change: Superseded) {
+        match change {
+            Superseded::Added => self.n_changes += 1,
+            Superseded::Replaced { revision, memory_bytes } => {
+                // A later state of the object was never part of the view.
+                if revision <= view.collection().revision() {
+                    self.n_changes += 1;
+                    self.object_bytes += memory_bytes;
+                }
             }
         }
-        Some(Self { snapshot, revision, reverted: Arc::new(reverted) })
     }
 
-    pub(crate) fn revision(&self) -> Revision {
-        self.revision
-    }
-
-    pub(crate) fn count(&self, resource: &ResourceId) -> u64 {
-        if self.reverted.is_empty() {
-            return self.snapshot.count(resource) as u64;
-        }
-        self.list(resource, None, None).count() as u64
-    }
-
-    /// The objects whose indexed field has a value, in order. `None` if the index belongs to
-    /// another revision.
-    pub(crate) fn by_index(
-        &self,
-        resource: &ResourceId,
-        (field, value): &(Arc<str>, Arc<str>),
-    ) -> Option<Vec<Arc<Object>>> {
-        let is_now = self.reverted.is_empty();
-        is_now.then(|| self.snapshot.by_field(resource, field, value))
-    }
-
-    pub(crate) fn find(
-        &self,
-        resource: &ResourceId,
-        namespace: &str,
-        name: &str,
-    ) -> Option<Arc<Object>> {
-        match self.reverted.get(&(Arc::from(namespace), Arc::from(name))) {
-            Some(reverted) => reverted.clone(),
-            None => self.snapshot.find(resource, namespace, name),
-        }
-    }
-
-    /// Objects in order, as `Snapshot::list`.
-    pub(crate) fn list<'a>(
-        &'a self,
-        resource: &ResourceId,
-        namespace: Option<&'a str>,
-        after: Option<(&'a str, &'a str)>,
-    ) -> impl Iterator<Item = Arc<Object>> + use<'a> {
-        let mut present = self
-            .snapshot
-            .list(resource, namespace, after)
-            .filter(|object| !self.is_reverted(object))
-            .peekable();
-        // No object has an empty name, so the start of a namespace can be excluded like `after`.
-        let start: Bound<ObjectKey> = match after.max(namespace.map(|ns| (ns, ""))) {
-            Some((ns, name)) if !self.reverted.is_empty() => {
-                Bound::Excluded((ns.into(), name.into()))
-            }
-            _ => Bound::Unbounded,
-        };
-        let mut past = self
-            .reverted
-            .range((start, Bound::Unbounded))
-            .take_while(move |((ns, _), _)| namespace.is_none_or(|requested| **ns == *requested))
-            .filter_map(|(_, object)| object.clone())
-            .peekable();
-        std::iter::from_fn(move || {
-            let past_first = match (past.peek(), present.peek()) {
-                (Some(past), Some(present)) => past.key < present.key,
-                (past, _) => past.is_some(),
-            };
-            if past_first { past.next() } else { present.next() }
-        })
-    }
-
-    fn is_reverted(&self, object: &Object) -> bool {
-        !self.reverted.is_empty() && {
-            let object_key = (Arc::clone(&object.key.namespace), Arc::clone(&object.key.name));
-            self.reverted.contains_key(&object_key)
-        }
+    /// The memory of the tree nodes that the view no longer shares with the store.
+    fn tree_bytes(&self, view: &View) -> usize {
+        let whole_tree = view.collection().count(None, None) * TREE_BYTES_PER_OBJECT;
+        whole_tree.min(self.n_changes * TREE_BYTES_PER_CHANGE)
     }
 }

@@ -1,16 +1,15 @@
-//! The objects of a page. A list without a limit is read from its snapshot while it is sent, so
+//! The objects of a page. A list without a limit is read from its view while it is sent, so
 //! that the first object is sent immediately and the list never has to fit into memory.
 
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 use std::vec;
 
-use kontiki_base::resources::ResourceId;
 use kontiki_state::{Hold, Object};
 
-use crate::verbs::list::history::View;
+use crate::verbs::list::view::View;
 
-/// The number of objects read from a snapshot at once.
+/// The number of objects read from a view at once.
 const BATCH: usize = 256;
 
 /// The objects of a page, in order. `iter_lazy` reads them on demand; dereferencing to a slice
@@ -22,11 +21,10 @@ pub struct Items {
     hold: Option<Arc<Hold>>,
 }
 
-/// The objects of a resource in a view, starting after a given key.
+/// The objects of a view, starting after a given key.
 #[derive(Debug)]
 pub(crate) struct Remainder {
     pub(crate) view: View,
-    pub(crate) resource: ResourceId,
     pub(crate) namespace: Option<String>,
     pub(crate) after: Option<(String, String)>,
 }
@@ -89,7 +87,7 @@ impl Remainder {
             Some(last) => Some((&*last.key.namespace, &*last.key.name)),
             None => (self.after.as_ref()).map(|(namespace, name)| (&**namespace, &**name)),
         };
-        self.view.list(&self.resource, self.namespace.as_deref(), after).take(BATCH).collect()
+        self.view.list(self.namespace.as_deref(), after).take(BATCH).collect()
     }
 }
 
