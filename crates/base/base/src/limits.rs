@@ -44,10 +44,8 @@ pub const RINGS: usize = 1024;
 pub const WATCH_HISTORY_BYTES: usize = 256 * MIB;
 /// The size of the store's history of changes.
 pub const CHANGE_HISTORY_BYTES: usize = 128 * MIB;
-/// Watches open on one replica.
+/// The lowest default of `max-watches`. A replica or gateway with more memory accepts more.
 pub const WATCHES: usize = 10_000;
-/// Watches that a single user may have, so that some remain for others.
-pub const WATCHES_PER_USER: usize = WATCHES / 4 * 3;
 /// Events a watcher takes from the ring at once.
 pub const WATCH_BATCH: usize = 256;
 /// Once a message to a gateway contains this many bytes of events or objects, it is sent.
@@ -66,7 +64,7 @@ pub const NESTING_DEPTH: usize = 100;
 /// Operations of one JSON patch (kube-apiserver's `maxJSONPatchOperations`).
 pub const PATCH_OPS: usize = 10_000;
 /// Connections without a client certificate that a replica, a gateway or a port of a node's proxy
-/// accepts.
+/// accepts. A replica or a gateway accepts more if its limit of watches is high.
 pub const CONNECTIONS: usize = 16 * KIB;
 /// Further connections that a replica or a gateway accepts from clients with a certificate: one for
 /// each node, and some more.
