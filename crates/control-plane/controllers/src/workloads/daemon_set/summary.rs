@@ -179,11 +179,16 @@ impl Counts {
     }
 }
 
+/// A pod, and the node under which it is listed.
+struct Listed {
+    object: Arc<Object>,
+    node: Option<Arc<str>>,
+}
+
 #[derive(Default)]
 pub struct DaemonPods {
     pub rules: Rules,
-    /// All pods by name, each with the node under which it is listed.
-    pods: BTreeMap<Arc<str>, (Arc<Object>, Option<Arc<str>>)>,
+    pods: BTreeMap<Arc<str>, Listed>,
     /// The values of the pods' `HASH_LABEL`.
     pub hashes: Multiset<String>,
     nodes: BTreeMap<Arc<str>, DaemonNode>,
@@ -215,7 +220,7 @@ impl DaemonPods {
 
     /// The pods that were created from the revision with this hash.
     pub fn with_hash(&self, hash: &str) -> impl Iterator<Item = &Object> {
-        let pods = self.pods.values().map(|(pod, _)| &**pod);
+        let pods = self.pods.values().map(|pod| &*pod.object);
         let matching = pods.filter(move |pod| pod.header.label(HASH_LABEL) == Some(hash));
         matching.take(self.hashes.count(hash))
     }
@@ -284,12 +289,12 @@ impl Summary for DaemonPods {
         if let Some(hash) = object.header.label(HASH_LABEL) {
             self.hashes.insert(hash.to_owned());
         }
-        self.pods.insert(Arc::clone(&object.key.name), (object, node));
+        self.pods.insert(Arc::clone(&object.key.name), Listed { object, node });
         Ok(expiry)
     }
 
     fn remove(&mut self, name: &str) {
-        let Some((object, node)) = self.pods.remove(name) else {
+        let Some(Listed { object, node }) = self.pods.remove(name) else {
             return;
         };
         if let Some(hash) = object.header.label(HASH_LABEL) {
