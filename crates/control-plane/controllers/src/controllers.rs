@@ -137,8 +137,8 @@ fn watches_of(role: Role, resource: &ResourceId) -> impl Iterator<Item = &Indexe
     watches.filter(move |(idx, _)| Role::of(*idx) == role)
 }
 
-/// The keys of a role to reconcile because an object exists or was deleted, each with the index of its
-/// controller in `CONTROLLERS`.
+/// The keys of a role to reconcile because an object exists or was deleted, each with the index of
+/// its controller in `CONTROLLERS`.
 pub fn map_object(role: Role, view: &View<'_>, object: &Object) -> Vec<(usize, WorkKey)> {
     let mut keys = Vec::new();
     for (idx, watch) in watches_of(role, &object.key.resource) {

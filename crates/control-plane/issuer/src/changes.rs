@@ -18,8 +18,8 @@ use crate::{SYSTEM_NAMESPACE, ledger};
 /// Changes within this time are handled together.
 pub const DEBOUNCE: Duration = Duration::from_millis(250);
 /// A pass reads all requests. With thousands of them, the next pass for a change waits this many
-/// times as long as the last one took, up to `MAX_DEBOUNCE`. Changes then take at most a fiftieth of
-/// a CPU, however frequent they are.
+/// times as long as the last one took, up to `MAX_DEBOUNCE`. Changes then take at most a fiftieth
+/// of a CPU, however frequent they are.
 const DEBOUNCE_FACTOR: u32 = 49;
 const MAX_DEBOUNCE: Duration = Duration::from_secs(5);
 

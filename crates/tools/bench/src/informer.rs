@@ -1,8 +1,8 @@
 //! Informers that make the requests of client-go's reflector, in protobuf. They keep no objects.
 //!
 //! The informers in this file follow all pods, as a controller does: a list, then watches that
-//! resume from the last event or bookmark, and another list if the server ends a watch with an error
-//! such as 410. [`streaming`] has the informers that run on each node.
+//! resume from the last event or bookmark, and another list if the server ends a watch with an
+//! error such as 410. [`streaming`] has the informers that run on each node.
 
 mod events;
 pub mod streaming;

@@ -55,8 +55,8 @@ impl Owner {
         format!("{}?labelSelector=app%3D{}", self.pods_path(), self.name)
     }
 
-    /// Creates the owner with `n_pods` running pods, or with one on each node for a DaemonSet. A Job
-    /// is complete after `n_completions`.
+    /// Creates the owner with `n_pods` running pods, or with one on each node for a DaemonSet. A
+    /// Job is complete after `n_completions`.
     pub async fn create(
         &self,
         worker: &mut Worker,
@@ -118,8 +118,8 @@ impl Owner {
         })
     }
 
-    /// The names of `n_pods` running pods. They are read from a watch, because a list of all of them
-    /// can exceed the client's limit for a response.
+    /// The names of `n_pods` running pods. They are read from a watch, because a list of all of
+    /// them can exceed the client's limit for a response.
     pub async fn running_pods(&self, client: &Client, n_pods: usize) -> Result<Vec<String>> {
         let path = self.own_pods_path() + "&fieldSelector=status.phase%3DRunning&watch=true";
         let mut connection = client.connect().await?;

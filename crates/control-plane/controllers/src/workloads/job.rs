@@ -31,7 +31,8 @@ use crate::framework::ranges::Ranges;
 
 /// The finalizer of pods that have not been counted yet.
 const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
-/// The maximum number of pods that one reconcile creates, deletes or releases without counting them.
+/// The maximum number of pods that one reconcile creates, deletes or releases without counting
+/// them.
 const BURST: usize = 500;
 
 pub struct JobController;

@@ -1,8 +1,8 @@
 //! Notices when a replica is too busy to hear from its nodes. Their silence then says nothing about
 //! them, so the leader starts their grace period again.
 //!
-//! A replica is overloaded if for several seconds its tasks run late, or agents wait in its queue of
-//! sessions. A follower reports that to the leader. An overload does not delay the verdict of a
+//! A replica is overloaded if for several seconds its tasks run late, or agents wait in its queue
+//! of sessions. A follower reports that to the leader. An overload does not delay the verdict of a
 //! dead machine's neighbours. Other dead nodes are noticed at most [`MAX_EPISODE_MS`] later.
 
 use std::sync::Arc;

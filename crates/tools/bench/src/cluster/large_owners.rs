@@ -1,6 +1,6 @@
 //! The owners with thousands of pods: DaemonSets, a Job and a StatefulSet. An owner costs nothing
-//! while its pods do not change. So the Job's pods finish one after another during the rollouts, and
-//! pods of the other owners are deleted and replaced.
+//! while its pods do not change. So the Job's pods finish one after another during the rollouts,
+//! and pods of the other owners are deleted and replaced.
 
 use std::future::ready;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,8 +1,8 @@
 //! Measures the cost of one operation.
 //!
 //! The CPU time is the sum over all servers. It includes an operation's background work, and
-//! excludes the servers' idle usage. Idle usage is measured before and after each kind of operation,
-//! because the set-up leaves work behind, such as compactions.
+//! excludes the servers' idle usage. Idle usage is measured before and after each kind of
+//! operation, because the set-up leaves work behind, such as compactions.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -18,8 +18,9 @@ use crate::usage::Processes;
 /// together.
 pub const PAUSE: Duration = Duration::from_millis(60);
 
-/// The servers count as idle once their usage in one window is at least this fraction of that in the
-/// window before. Leftover work that was taken for idle usage would make an operation look cheap.
+/// The servers count as idle once their usage in one window is at least this fraction of that in
+/// the window before. Leftover work that was taken for idle usage would make an operation look
+/// cheap.
 const STEADY_FRACTION: f64 = 0.7;
 const MAX_IDLE_WINDOWS: usize = 8;
 

@@ -1,8 +1,8 @@
 //! Divides routes and certificates into buckets by their names, and keeps a digest of each bucket.
 //!
-//! A node that reconnects names its digests, and gets only the buckets that differ. A revision would
-//! not do as its position: routes are derived from several objects, and each replica derives them at
-//! other revisions, so one replica may never see a state that another has sent.
+//! A node that reconnects names its digests, and gets only the buckets that differ. A revision
+//! would not do as its position: routes are derived from several objects, and each replica derives
+//! them at other revisions, so one replica may never see a state that another has sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -124,7 +124,8 @@ impl Buckets {
 
     /// The part of a complete assignment for a node whose buckets have the digests `known`.
     pub(super) fn updates_since(&mut self, known: &[u64]) -> Vec<Change> {
-        // A replica of another release may have used more buckets, which no update here would reset.
+        // A replica of another release may have used more buckets, which no update here would
+        // reset.
         let known = if known.len() <= self.buckets.len() { known } else { &[] };
         let mut updates = Vec::new();
         if !known.is_empty() {
