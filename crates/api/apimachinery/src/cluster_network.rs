@@ -6,6 +6,13 @@ use std::str::FromStr;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
+/// The prefix length of the IPv4 range from which one node's pods get their addresses.
+pub const IPV4_NODE_PREFIX_LEN: u8 = 24;
+/// The prefix length of a node's IPv6 range, as upstream.
+pub const IPV6_NODE_PREFIX_LEN: u8 = 64;
+/// The label of simulated nodes. They get no range, so they may outnumber the available ranges.
+pub const HOLLOW_NODE_LABEL: &str = "kontiki.io/hollow";
+
 /// An IPv4 network, and an IPv6 network in a dual-stack cluster: `10.96.0.0/16,fd00:10:96::/112`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClusterNetwork {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use kontiki_agent_core::resources::{Capacity, DEFAULT_PODS};
 use kontiki_agent_images::CredentialSources;
+use kontiki_apimachinery::cluster_network::HOLLOW_NODE_LABEL;
 use kontiki_base::clock::SystemClock;
 use kontiki_config::AgentConfig;
 use kontiki_failover::ReplicaPicker;
@@ -38,7 +39,7 @@ pub fn setup(
         shutdown_grace_period: 0,
         ..AgentConfig::default()
     };
-    let labels = BTreeMap::from([("kontiki.io/hollow".to_owned(), "true".to_owned())]);
+    let labels = BTreeMap::from([(HOLLOW_NODE_LABEL.to_owned(), "true".to_owned())]);
     Setup {
         config: Arc::new(config),
         parsed: ParsedKeys { labels, ..ParsedKeys::default() },

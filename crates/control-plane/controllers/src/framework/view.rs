@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use k8s_openapi::Resource;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference, Time};
-use kontiki_apimachinery::cluster_network::ClusterNetwork;
+use kontiki_apimachinery::cluster_network::{ClusterNetwork, IPV4_NODE_PREFIX_LEN};
 use kontiki_apimachinery::time::{time, unix_ms};
 use kontiki_base::resources::{PODS, ResourceId};
 use kontiki_kinds::Kinds;
@@ -50,7 +50,7 @@ impl Default for Settings {
         Self {
             cluster_cidr: ClusterNetwork::DEFAULT_PODS,
             service_cidr: ClusterNetwork::DEFAULT_SERVICES,
-            node_mask: 24,
+            node_mask: IPV4_NODE_PREFIX_LEN,
             event_ttl: Duration::from_secs(3600),
             is_local_cluster: false,
             serves_api: false,

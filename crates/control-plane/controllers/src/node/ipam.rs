@@ -3,17 +3,14 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::Node;
-use kontiki_apimachinery::cluster_network::ClusterNetwork;
+use kontiki_apimachinery::cluster_network::{
+    ClusterNetwork, HOLLOW_NODE_LABEL, IPV6_NODE_PREFIX_LEN,
+};
 use kontiki_apimachinery::json::lenient::items;
 use kontiki_base::resources::NODES;
 use serde_json::json;
 
 use crate::framework::prelude::*;
-
-/// The prefix length of a node's IPv6 range, as upstream.
-const IPV6_NODE_MASK: u8 = 64;
-/// The label of simulated nodes. They need no pod CIDR, and may outnumber the available ones.
-const HOLLOW: &str = "kontiki.io/hollow";
 
 /// Has a single work key, so that two nodes never get the same pod CIDR.
 pub struct NodeIpam;
@@ -68,7 +65,11 @@ fn if_unassigned_or_deleted(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
 
 fn needs_cidr(node: &Node) -> bool {
     node.spec.as_ref().is_none_or(|spec| spec.pod_cidr.is_none())
-        && node.metadata.labels.as_ref().is_none_or(|labels| !labels.contains_key(HOLLOW))
+        && node
+            .metadata
+            .labels
+            .as_ref()
+            .is_none_or(|labels| !labels.contains_key(HOLLOW_NODE_LABEL))
 }
 
 /// Splits the cluster's network into the CIDRs of nodes, and leaves out those in `used`. Each
@@ -84,7 +85,7 @@ fn free_cidrs(
     let is_free = move |range: &String| !used.contains(range);
     let ipv4 = cluster.ipv4.subnets(mask).map_err(too_small)?;
     let ipv4 = ipv4.map(|range| range.to_string()).filter(is_free);
-    let ipv6 = cluster.ipv6.map(|network| network.subnets(IPV6_NODE_MASK));
+    let ipv6 = cluster.ipv6.map(|network| network.subnets(IPV6_NODE_PREFIX_LEN));
     let ipv6 = ipv6.transpose().map_err(too_small)?;
     let mut ipv6 = ipv6.map(|ranges| ranges.map(|range| range.to_string()).filter(is_free));
     Ok(ipv4.map_while(move |ipv4| match &mut ipv6 {

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use kontiki_apimachinery::cluster_network::ClusterNetwork;
+use kontiki_apimachinery::cluster_network::{
+    ClusterNetwork, HOLLOW_NODE_LABEL, IPV4_NODE_PREFIX_LEN, IPV6_NODE_PREFIX_LEN,
+};
 use kontiki_base::resources::NODES;
 use kontiki_findings::{Finding, ObjectRef, reasons};
 
@@ -24,11 +26,6 @@ reasons! {
 
 const KEY: &str = "cluster-cidr";
 const WARNING_PERCENT: usize = 80;
-/// The prefix lengths of a node's ranges.
-const IPV4_NODE_BITS: u8 = 24;
-const IPV6_NODE_BITS: u8 = 64;
-/// The label of simulated nodes, which get no range.
-const HOLLOW: &str = "kontiki.io/hollow";
 
 pub(super) fn finding(input: &Input<'_>) -> Option<Finding> {
     // The network of a local cluster cannot grow, and `kontiki start` checks that its nodes fit.
@@ -38,7 +35,7 @@ pub(super) fn finding(input: &Input<'_>) -> Option<Finding> {
     let network = pod_network(input.facts)?;
     let n_ranges = n_ranges(network);
     let nodes = input.snapshot.list(NODES, None, None);
-    let n_nodes = nodes.filter(|node| node.header.label(HOLLOW).is_none()).count();
+    let n_nodes = nodes.filter(|node| node.header.label(HOLLOW_NODE_LABEL).is_none()).count();
     if n_nodes * 100 < n_ranges * WARNING_PERCENT {
         return None;
     }
@@ -60,8 +57,8 @@ fn pod_network(facts: &Facts) -> Option<ClusterNetwork> {
 
 /// How many nodes fit into the network. A node needs a range of each address family.
 fn n_ranges(network: ClusterNetwork) -> usize {
-    let ipv4_bits = IPV4_NODE_BITS.saturating_sub(network.ipv4.prefix_len());
-    let ipv6_bits = network.ipv6.map(|it| IPV6_NODE_BITS.saturating_sub(it.prefix_len()));
+    let ipv4_bits = IPV4_NODE_PREFIX_LEN.saturating_sub(network.ipv4.prefix_len());
+    let ipv6_bits = network.ipv6.map(|it| IPV6_NODE_PREFIX_LEN.saturating_sub(it.prefix_len()));
     1 << ipv4_bits.min(ipv6_bits.unwrap_or(u8::MAX))
 }
 
@@ -80,7 +77,7 @@ mod tests {
         let settings = cluster.replica(2).settings.as_mut().unwrap();
         settings.cluster.push(setting(KEY, Some(network), Source::File));
         let mut hollow = node("hollow", "True", 9000);
-        hollow["metadata"]["labels"] = json!({HOLLOW: "true"});
+        hollow["metadata"]["labels"] = json!({HOLLOW_NODE_LABEL: "true"});
         let nodes = (0..n_nodes).map(|n| node(&format!("n{n}"), "True", 9000));
         let snapshot = snapshot(nodes.chain([hollow]));
         let input = Input { snapshot: &snapshot, facts: &cluster.facts, now_ms: NOW_MS };

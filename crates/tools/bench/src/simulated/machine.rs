@@ -2,6 +2,7 @@
 
 use std::net::Ipv4Addr;
 
+use kontiki_apimachinery::cluster_network::HOLLOW_NODE_LABEL;
 use kontiki_apimachinery::version::VERSION;
 use serde_json::{Value, json};
 
@@ -48,7 +49,7 @@ pub fn node(owner: &str, idx: usize, max_pods: usize) -> Value {
             "labels": {
                 OWNER_LABEL: owner,
                 // Such nodes get no pod CIDR, of which a cluster usually has only 256.
-                "kontiki.io/hollow": "true",
+                HOLLOW_NODE_LABEL: "true",
                 "kubernetes.io/arch": "amd64",
                 "kubernetes.io/hostname": name,
                 "kubernetes.io/os": "linux",
