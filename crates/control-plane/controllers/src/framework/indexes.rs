@@ -23,6 +23,7 @@ use crate::framework::summary::Tracker;
 use crate::framework::view::{View, resource_of};
 use crate::network::ingress::ProxyAddresses;
 use crate::node::lifecycle::Zones;
+use crate::storage::csi::AttachmentIndex;
 
 /// The indexes that views share. The code that creates views owns one instance.
 #[derive(Default)]
@@ -34,6 +35,7 @@ pub struct Indexes {
     ingresses: RefCell<IngressIndex>,
     pub(crate) hosts: RefCell<HostIndex>,
     pub(crate) zones: RefCell<Zones>,
+    pub(crate) attachments: RefCell<AttachmentIndex>,
     pub(crate) summaries: RefCell<Tracker>,
 }
 

@@ -9,18 +9,20 @@
 
 mod attach;
 mod attacher;
+mod attachment_index;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub use attach::AttachDetach;
 pub use attacher::Attacher;
+pub(crate) use attachment_index::AttachmentIndex;
 use k8s_openapi::api::core::v1::{
     Node, PersistentVolume, PersistentVolumeSpec, Secret, SecretReference,
 };
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSINodeDriver, VolumeAttachment};
 use kontiki_apimachinery::volumes::{LOCAL_PATH, NodeRef, csi_access_mode, is_accessible_from};
-use kontiki_base::resources::{NODES, PERSISTENT_VOLUMES, VOLUME_ATTACHMENTS};
+use kontiki_base::resources::{NODES, PERSISTENT_VOLUMES};
 use serde_json::{Map, Value, json};
 
 use crate::ApiRequest;
@@ -166,12 +168,8 @@ pub(crate) fn volume_of_attachment(_: &View<'_>, object: &Object) -> Vec<WorkKey
 
 /// The attachments of a volume. An undecodable attachment is an error only for its own volume.
 fn attachments_of(view: &View<'_>, volume: &str) -> Result<Vec<Stored<VolumeAttachment>>, Error> {
-    let all = view.snapshot.list(VOLUME_ATTACHMENTS, None, None);
-    let own = all.filter(|it| match it.typed::<VolumeAttachment>() {
-        Ok(it) => it.spec.source.persistent_volume_name.as_deref() == Some(volume),
-        Err(_) => it.value()["spec"]["source"]["persistentVolumeName"] == volume,
-    });
-    own.map(typed).collect()
+    let own = view.indexes.attachments.borrow_mut().of_volume(view, volume);
+    own.into_iter().map(typed).collect()
 }
 
 /// Whether a volume is attached to a node, or is being attached or detached.

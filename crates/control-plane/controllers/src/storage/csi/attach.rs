@@ -234,9 +234,6 @@ fn volumes_of_pod(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
 
 /// Maps a node to the volumes attached to it, because it may have unmounted some.
 fn volumes_of_node(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    let all = view.snapshot.list(VOLUME_ATTACHMENTS, None, None);
-    let own = all.filter(|it| {
-        it.typed::<VolumeAttachment>().is_ok_and(|it| *it.spec.node_name == *object.key.name)
-    });
-    own.flat_map(|it| volume_of_attachment(view, &it)).collect()
+    let own = view.indexes.attachments.borrow_mut().of_node(view, &object.key.name);
+    own.iter().flat_map(|it| volume_of_attachment(view, it)).collect()
 }
