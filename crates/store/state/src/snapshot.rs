@@ -109,10 +109,9 @@ impl Snapshot {
     }
 
     /// Objects that name `uid` among their owners, by resource, namespace and name.
-    pub fn by_owner(&self, uid: &str) -> Vec<Arc<Object>> {
+    pub fn by_owner<'a>(&'a self, uid: &'a str) -> impl Iterator<Item = Arc<Object>> {
         lookup(&self.owners, uid)
             .map(|key| self.get(key).expect("the owner index only refers to stored objects"))
-            .collect()
     }
 
     /// Resources that have objects, in order.

@@ -107,7 +107,7 @@ impl Group {
     fn pods(&self, view: &View<'_>) -> Vec<Arc<Object>> {
         let mut pods = select(view.snapshot, PODS, &self.namespace, &self.selector);
         if self.includes_dependents {
-            let dependents = view.snapshot.by_owner(&self.uid).into_iter();
+            let dependents = view.snapshot.by_owner(&self.uid);
             pods.extend(dependents.filter(|it| {
                 it.key.resource == PODS
                     && it.key.namespace == self.namespace

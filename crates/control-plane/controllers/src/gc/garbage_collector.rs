@@ -39,7 +39,7 @@ impl Controller for GarbageCollector {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        watches![_ if is_owned_or_deleting => affected_keys]
+        watches![_ if is_owned_or_deleting => own_and_owner_keys, _ if begins_to_wait => dependent_keys]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
@@ -85,17 +85,39 @@ fn is_owned_or_deleting(previous: &Object, object: &Object) -> bool {
         .any(|header| header.deleting || !header.owners.is_empty())
 }
 
-/// Maps a change to the objects that may have to be deleted or finalized because of it.
-fn affected_keys(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
+/// Whether an object is being deleted in the foreground, and so waits for its dependents.
+fn is_waiting(object: &Object) -> bool {
+    object.header.deleting
+        && mentions(object, FOREGROUND_FINALIZER)
+        && metadata(object).is_ok_and(|it| has_finalizer(&it, FOREGROUND_FINALIZER))
+}
+
+/// Later changes of a waiting owner, such as those of its status, do not concern its dependents.
+fn begins_to_wait(previous: &Object, object: &Object) -> bool {
+    is_waiting(object) && !is_waiting(previous)
+}
+
+/// Maps an owner that is gone or waiting to its dependents, which may have to be deleted.
+fn dependent_keys(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
+    let mut dependents = view.snapshot.by_owner(&object.header.uid).peekable();
+    if dependents.peek().is_none() || view.kinds.by_resource(&object.key.resource).is_none() {
+        return Vec::new();
+    }
+    if view.is_gone(object) || is_waiting(object) {
+        dependents.map(|dependent| key_of(&dependent)).collect()
+    } else {
+        Vec::new()
+    }
+}
+
+/// Maps a change to the object itself if it may have to be deleted or finalized, and to the owners
+/// that wait for it.
+fn own_and_owner_keys(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     if view.kinds.by_resource(&object.key.resource).is_none() {
         return Vec::new();
     }
     let gone = view.is_gone(object);
     let mut keys = Vec::new();
-    if gone || object.header.deleting {
-        let dependents = view.snapshot.by_owner(&object.header.uid);
-        keys.extend(dependents.iter().map(|dependent| key_of(dependent)));
-    }
     if object.header.deleting && !gone {
         keys.push(key_of(object));
     }
@@ -156,10 +178,7 @@ fn look_up(view: &View<'_>, dependent: &Object, reference: &OwnerReference) -> O
     let key = Key::new(kind.resource().clone(), namespace, reference.name.as_str());
     match view.snapshot.get(&key).filter(|owner| *owner.header.uid == *reference.uid) {
         None => Owner::Dangling,
-        Some(owner) if owner.header.deleting => match metadata(&owner) {
-            Ok(metadata) if has_finalizer(&metadata, FOREGROUND_FINALIZER) => Owner::Waiting(owner),
-            _ => Owner::Solid,
-        },
+        Some(owner) if is_waiting(&owner) => Owner::Waiting(owner),
         Some(_) => Owner::Solid,
     }
 }
@@ -195,13 +214,8 @@ fn collect(
     if stale_uids.is_empty() {
         return Ok(());
     }
-    let dependents = dependents_of(view, object);
-    let propagation = if num_waiting > 0 && !dependents.is_empty() {
-        let waits = |it: &Arc<Object>| {
-            it.header.deleting
-                && metadata(it).is_ok_and(|it| has_finalizer(&it, FOREGROUND_FINALIZER))
-        };
-        if dependents.iter().any(waits) && blocks(meta) {
+    let propagation = if num_waiting > 0 && dependents_of(view, object).next().is_some() {
+        if blocks(meta) && dependents_of(view, object).any(|it| is_waiting(&it)) {
             // The objects may wait for each other in a cycle. This one stops blocking its owners
             // now, and is deleted next time.
             plan.edit(object, unblock);
@@ -266,11 +280,14 @@ fn warn_of_cross_namespace_owner(
 
 /// The dependents of an owner: in its namespace, or anywhere if it is cluster-scoped. References
 /// from other namespaces are invalid, so they neither block its deletion nor get removed.
-fn dependents_of(view: &View<'_>, owner: &Object) -> Vec<Arc<Object>> {
-    let mut dependents = view.snapshot.by_owner(&owner.header.uid);
+fn dependents_of<'a>(
+    view: &'a View<'_>,
+    owner: &'a Object,
+) -> impl Iterator<Item = Arc<Object>> + use<'a> {
     let namespace = &owner.key.namespace;
-    dependents.retain(|dependent| namespace.is_empty() || dependent.key.namespace == *namespace);
-    dependents
+    view.snapshot
+        .by_owner(&owner.header.uid)
+        .filter(move |dependent| namespace.is_empty() || dependent.key.namespace == *namespace)
 }
 
 /// Handles the `orphan` and `foregroundDeletion` finalizers of an object that is being deleted.
@@ -280,8 +297,8 @@ fn finalize(
     meta: &ObjectMeta,
     plan: &mut Plan,
 ) -> Result<(), Error> {
-    let dependents = dependents_of(view, object);
     if has_finalizer(meta, ORPHAN_FINALIZER) {
+        let dependents = Vec::from_iter(dependents_of(view, object));
         for dependent in &dependents {
             plan.edit(dependent, |value| remove_owner(value, &object.header.uid));
         }
@@ -293,23 +310,21 @@ fn finalize(
             plan.requeue_after_ms(ORPHAN_RECHECK_MS);
         }
     } else if has_finalizer(meta, FOREGROUND_FINALIZER) {
-        let mut blocked = false;
-        for dependent in &dependents {
-            // This runs again for each dependent that disappears, so it decodes as few as it can.
-            if !blocked {
-                let references = metadata(dependent)?.owner_references.unwrap_or_default();
-                blocked = references.iter().any(|reference| {
-                    reference.uid == *object.header.uid
-                        && reference.block_owner_deletion == Some(true)
-                });
-            }
-            if !dependent.header.deleting {
-                collect(view, dependent, &metadata(dependent)?, plan)?;
+        // This runs again for each dependent that disappears, so it stops at the first one that
+        // blocks. Meanwhile, each dependent is deleted under its own key.
+        for dependent in dependents_of(view, object) {
+            let references = metadata(&dependent)?.owner_references.unwrap_or_default();
+            let blocks_object = |reference: &OwnerReference| {
+                reference.uid == *object.header.uid && reference.block_owner_deletion == Some(true)
+            };
+            if references.iter().any(blocks_object) {
+                return Ok(());
             }
         }
-        if !blocked {
-            plan.edit(object, |value| remove_finalizer(value, FOREGROUND_FINALIZER));
+        for dependent in dependents_of(view, object).filter(|it| !it.header.deleting) {
+            collect(view, &dependent, &metadata(&dependent)?, plan)?;
         }
+        plan.edit(object, |value| remove_finalizer(value, FOREGROUND_FINALIZER));
     }
     Ok(())
 }

@@ -10,6 +10,7 @@ use kontiki_base::resources::{JOBS, NAMESPACES, PODS, ResourceId};
 use serde_json::{Value, json};
 
 use crate::framework::conditions::set_condition;
+use crate::framework::pods::mentions;
 use crate::framework::prelude::*;
 
 /// The maximum number of objects deleted in one reconcile.
@@ -108,7 +109,9 @@ fn remaining_resources(content: &[Arc<Object>]) -> Option<String> {
 /// The condition's message about the finalizers of those objects.
 fn remaining_finalizers(content: &[Arc<Object>]) -> Option<String> {
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
-    for object in content.iter().filter(|object| object.header.deleting) {
+    // Most objects that are being deleted are pods in their grace period, which need not be
+    // decoded.
+    for object in content.iter().filter(|it| it.header.deleting && mentions(it, "finalizers")) {
         for name in Meta::new(&object.value()).finalizers() {
             *counts.entry(name.to_owned()).or_default() += 1;
         }

@@ -5,12 +5,14 @@ use std::collections::BTreeMap;
 
 use kontiki_apimachinery::time::rfc3339;
 use kontiki_base::random::{Random as _, SeededRandom};
-use kontiki_base::resources::PODS;
-use kontiki_controllers::{ApiResponses, CONTROLLERS, Indexes, View, WorkKey};
+use kontiki_base::resources::{PODS, REPLICA_SETS};
+use kontiki_controllers::{
+    ApiResponses, CONTROLLERS, Controller, Indexes, Propagation, Role, View, WorkKey, map_update,
+};
 use serde_json::{Value, json};
 
 use crate::workloads::{daemon_set, set_image, stateful_set};
-use crate::world::{World, template};
+use crate::world::{World, deployment, template};
 
 const SLICES: &str = "endpointslices.discovery.k8s.io";
 const ZONE: &str = "topology.kubernetes.io/zone";
@@ -156,31 +158,45 @@ fn set_ready(world: &mut World, pod: &str, status: &str) {
 /// The bytes that a reconcile allocates after one pod has changed.
 fn cost_of_one_change(scenario: Scenario, n_pods: usize) -> u64 {
     let mut world = start(scenario, n_pods);
-    let controller = CONTROLLERS.iter().find(|it| it.name() == scenario.controller).unwrap();
     let indexes = Indexes::default();
+    let key = WorkKey::new("default", scenario.name);
     let reconcile = |world: &World| {
-        let view = View {
-            snapshot: &world.snapshot(),
-            now_ms: world.now_ms,
-            heartbeats: &|_| None,
-            verdicts: &world.verdicts,
-            leader_since_ms: 0,
-            settings: &world.settings,
-            kinds: world.served.kinds(),
-            responses: &ApiResponses::new(),
-            indexes: &indexes,
-            on_decode_error: &|error| panic!("{error}"),
-        };
-        controller.reconcile(&view, &WorkKey::new("default", scenario.name)).unwrap()
+        with_view(world, &indexes, |view| controller(scenario.controller).reconcile(view, &key))
     };
-    reconcile(&world);
+    reconcile(&world).unwrap();
     let pod = world.snapshot().list(PODS, None, None).next().unwrap();
     world.edit("pods", "default", &pod.key.name, |pod| {
         pod["status"]["phase"] = json!("Succeeded");
         pod["status"]["conditions"] = json!([]);
     });
-    let measured = allocation_counter::measure(|| assert!(!reconcile(&world).writes.is_empty()));
+    let measured =
+        allocation_counter::measure(|| assert!(!reconcile(&world).unwrap().writes.is_empty()));
     measured.bytes_total
+}
+
+fn controller(name: &str) -> &'static dyn Controller {
+    *CONTROLLERS.iter().find(|it| it.name() == name).unwrap()
+}
+
+fn with_view<T>(world: &World, indexes: &Indexes, read: impl FnOnce(&View<'_>) -> T) -> T {
+    read(&View {
+        snapshot: &world.snapshot(),
+        now_ms: world.now_ms,
+        heartbeats: &|_| None,
+        verdicts: &world.verdicts,
+        leader_since_ms: 0,
+        settings: &world.settings,
+        kinds: world.served.kinds(),
+        responses: &ApiResponses::new(),
+        indexes,
+        on_decode_error: &|error| panic!("{error}"),
+    })
+}
+
+fn assert_same_cost(cost: impl Fn(usize) -> u64) {
+    let few = cost(200);
+    let many = cost(800);
+    assert!(many < few + few / 4, "{few} bytes among few objects, {many} among many");
 }
 
 fn change_at_random(world: &mut World, scenario: Scenario, n_pods: usize, random: &SeededRandom) {
@@ -271,9 +287,7 @@ macro_rules! scenario_tests {
 
             #[test]
             fn one_changed_pod_costs_the_same_among_many() {
-                let few = cost_of_one_change($scenario, 200);
-                let many = cost_of_one_change($scenario, 800);
-                assert!(many < few + few / 4, "{few} bytes among few pods, {many} among many");
+                assert_same_cost(|n_pods| cost_of_one_change($scenario, n_pods));
             }
 
             #[test]
@@ -292,6 +306,61 @@ scenario_tests! {
     replica_set: REPLICA_SET,
     service: SERVICE,
     stateful_set: STATEFUL_SET,
+}
+
+#[test]
+fn step_of_a_foreground_deletion_costs_the_same_among_many() {
+    assert_same_cost(|n_pods| {
+        let mut world = start(REPLICA_SET, n_pods);
+        world.delete_with(REPLICA_SET.resource, "default", "web", Propagation::Foreground);
+        let stored = |world: &World| world.snapshot().find(REPLICA_SETS, "default", "web").unwrap();
+        let previous = stored(&world);
+        world.edit(REPLICA_SET.resource, "default", "web", |set| {
+            set["metadata"]["annotations"] = json!({"step": "1"});
+        });
+        let set = stored(&world);
+        let collector = controller("garbage-collector-controller");
+        with_view(&world, &Indexes::default(), |view| {
+            let step = || {
+                let mut keys = map_update(Role::General, view, &previous, &set);
+                keys.retain(|(idx, _)| CONTROLLERS[*idx].name() == collector.name());
+                assert!(!keys.is_empty());
+                for (_, key) in keys {
+                    collector.reconcile(view, &key).unwrap();
+                }
+            };
+            step();
+            allocation_counter::measure(step).bytes_total
+        })
+    });
+}
+
+#[test]
+fn wait_of_a_recreate_rollout_costs_the_same_among_many() {
+    const RECREATE: Scenario = Scenario {
+        controller: "deployment-controller",
+        resource: "deployments.apps",
+        controllers: &["deployment-controller", "replicaset-controller"],
+        create: |world, n_pods| {
+            let mut deployment = deployment("web", n_pods as i32, "v1");
+            deployment["spec"]["strategy"] = json!({"type": "Recreate"});
+            world.create("deployments.apps", deployment);
+        },
+        ..REPLICA_SET
+    };
+    assert_same_cost(|n_pods| {
+        let mut world = start(RECREATE, n_pods);
+        world.kubelet = false;
+        set_image(&mut world, RECREATE.resource, "web", "v2");
+        world.settle();
+        assert_eq!(world.snapshot().count(PODS), n_pods, "the old pods are still terminating");
+        let key = WorkKey::new("default", "web");
+        with_view(&world, &Indexes::default(), |view| {
+            let reconcile = || _ = controller(RECREATE.controller).reconcile(view, &key).unwrap();
+            reconcile();
+            allocation_counter::measure(reconcile).bytes_total
+        })
+    });
 }
 
 /// The number of endpoints in each slice, in descending order.

@@ -86,9 +86,10 @@ pub(super) fn owned(
     owner: &Object,
     resource: &ResourceId,
 ) -> Vec<Arc<Object>> {
-    let mut objects = snapshot.by_owner(&owner.header.uid);
-    objects.retain(|it| it.key.resource == *resource && it.key.namespace == owner.key.namespace);
-    objects
+    snapshot
+        .by_owner(&owner.header.uid)
+        .filter(|it| it.key.resource == *resource && it.key.namespace == owner.key.namespace)
+        .collect()
 }
 
 /// The pods of a workload or a Job in any phase, the oldest first.

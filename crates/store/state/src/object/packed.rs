@@ -185,7 +185,7 @@ mod tests {
         }
         let snapshot = state.snapshot();
         assert!(snapshot.list(EVENTS, None, None).eq(written.clone()));
-        assert_eq!(snapshot.by_owner("owner"), written);
+        assert_eq!(Vec::from_iter(snapshot.by_owner("owner")), written);
         assert_eq!(snapshot.by_field(EVENTS, "reason", "Started"), written);
         let labelled = snapshot.by_labels(EVENTS, "packed", &[("team", "a")]);
         assert_eq!(labelled, written);

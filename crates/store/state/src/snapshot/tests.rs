@@ -58,7 +58,7 @@ fn a_snapshot_does_not_see_later_writes() {
     snapshot.remove(&gone);
     snapshot.validate().unwrap();
     assert_eq!((before.len(), snapshot.len()), (4, 3));
-    assert_eq!(before.by_owner("owner-of-x").len(), 2);
+    assert_eq!(before.by_owner("owner-of-x").count(), 2);
     assert_ne!(before.hash(), snapshot.hash());
 }
 

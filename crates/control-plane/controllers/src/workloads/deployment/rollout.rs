@@ -3,7 +3,7 @@
 
 use k8s_openapi::Resource;
 use k8s_openapi::api::apps::v1::ReplicaSet;
-use k8s_openapi::api::core::v1::Pod;
+use kontiki_base::resources::PODS;
 
 use super::Reconciler;
 use super::replica_sets::WorkingSet;
@@ -62,9 +62,13 @@ impl Reconciler<'_> {
                 name: set.name(),
                 uid: set.uid(),
             };
-            let pods = self.view.controlled_objects::<Pod>(owner)?;
-            if pods.iter().any(|pod| !header_phase(pod).is_terminal()) {
-                return Ok(true);
+            for object in self.view.snapshot.by_owner(owner.uid) {
+                if object.key.resource == PODS
+                    && !header_phase(&object).is_terminal()
+                    && owner.controls(&object)?
+                {
+                    return Ok(true);
+                }
             }
         }
         Ok(false)

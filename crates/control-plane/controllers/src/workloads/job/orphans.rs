@@ -72,7 +72,7 @@ fn pods_of_deleted_job(view: &View<'_>, job: &Object) -> Vec<WorkKey> {
     if !view.is_gone(job) {
         return Vec::new();
     }
-    let owned = view.snapshot.by_owner(&job.header.uid).into_iter();
+    let owned = view.snapshot.by_owner(&job.header.uid);
     let pods = owned.filter(|object| object.key.resource == PODS);
     pods.map(|pod| WorkKey::for_object(&pod)).collect()
 }
