@@ -350,7 +350,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         }
         self.run_batch();
         if self.role == Role::Routing {
-            *self.load.routing_waits_since.lock() = self.pipeline.queue.waits_since();
+            self.load.report_routing(self.pipeline.queue.waits_since());
         }
         if relists {
             self.relist.pause(start, self.options.clock.monotonic());

@@ -11,6 +11,7 @@ use kontiki_base::metrics::METRICS;
 use kontiki_controllers::Plan;
 use kontiki_replication::ReplicatedStore;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::pacer::Pacer;
@@ -35,7 +36,18 @@ const THROTTLE_DELAY: Duration = Duration::from_secs(10);
 pub(super) struct Load {
     pub(super) pacer: Mutex<Pacer>,
     /// Since when the oldest key of the routing loop has been waiting.
-    pub(super) routing_waits_since: Mutex<Option<Instant>>,
+    routing_waits_since: Mutex<Option<Instant>>,
+    /// Wakes the general loop when routing gets a backlog, because only that loop checks the load.
+    pub(super) routing_backlog: Notify,
+}
+
+impl Load {
+    pub(super) fn report_routing(&self, waits_since: Option<Instant>) {
+        let previous = std::mem::replace(&mut *self.routing_waits_since.lock(), waits_since);
+        if previous.is_none() && waits_since.is_some() {
+            self.routing_backlog.notify_one();
+        }
+    }
 }
 
 /// Limits how fast new rollouts begin. All times are readings of the loop's monotonic clock.
@@ -78,8 +90,9 @@ impl Rollouts {
     }
 
     /// When the loop has to wake for the next check, even if nothing else happens.
-    pub(super) fn next_due(&self) -> Option<Duration> {
-        (self.was_behind || self.waiting.has_ready()).then_some(self.next_check)
+    pub(super) fn next_due(&self, load: &Load) -> Option<Duration> {
+        let has_backlog = self.waiting.has_ready() || load.routing_waits_since.lock().is_some();
+        (self.was_behind || has_backlog).then_some(self.next_check)
     }
 
     /// Returns the waiting keys whose rollouts may begin now.

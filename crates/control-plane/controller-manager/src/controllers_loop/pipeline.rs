@@ -11,7 +11,7 @@ use super::{BATCH_SIZE, Outcome, Prepared, WorkItem};
 use crate::queue::{MAX_BLOCKED_PER_NAMESPACE, WorkQueue};
 
 /// The maximum number of proposals in flight.
-const MAX_IN_FLIGHT: usize = 4;
+pub(super) const MAX_IN_FLIGHT: usize = 4;
 /// The maximum number of plans that wait for admission, which may call slow webhooks. A single
 /// namespace can use at most half of these places, because it exceeds `MAX_BLOCKED_PER_NAMESPACE`
 /// by at most one batch.

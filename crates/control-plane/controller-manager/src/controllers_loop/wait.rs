@@ -8,7 +8,6 @@ use kontiki_replication::ReplicatedStore;
 
 use super::Loop;
 use super::api_requests::Body;
-use super::overload::Rollouts;
 use crate::Ended;
 
 /// The longest time between two steps of a busy loop. Waiting lets more writes share a log entry,
@@ -55,7 +54,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
     async fn wait_for_change(&mut self) -> Option<Ended> {
         let now = self.options.clock.monotonic();
         let resumes_at = Some(self.relist.resumes_at).filter(|at| *at > now);
-        let next_check = self.rollouts.as_ref().and_then(Rollouts::next_due);
+        let next_check = self.rollouts.as_ref().and_then(|it| it.next_due(&self.load));
         let due =
             [self.pipeline.queue.next_due(), resumes_at, next_check].into_iter().flatten().min();
         let sleep = tokio::time::sleep(due.map_or(MAX_SLEEP, |due| due.saturating_sub(now)));
@@ -69,6 +68,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
             outcome = self.pipeline.advance() => return self.handle_results(outcome?),
             () = self.feed.changed() => {}
             Some(request) = self.barriers.next_request() => self.add_barrier(request),
+            () = self.load.routing_backlog.notified(), if self.rollouts.is_some() => {}
             Ok(()) = self.options.verdicts.changed() => {}
             () = std::future::ready(()), if can_proceed => {}
             () = sleep => {}

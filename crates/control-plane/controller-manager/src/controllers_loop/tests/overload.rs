@@ -210,6 +210,25 @@ async fn events_give_way_until_the_backlog_is_gone() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn backlog_of_routing_alone_throttles_events() {
+    with_application(async |backend, options| {
+        backend.stalled.send_replace(Some(ENDPOINT_SLICES));
+        for idx in 0..=pipeline::MAX_IN_FLIGHT {
+            let service = json!({"metadata": {"name": format!("web-{idx}"), "namespace": "blue"},
+                "spec": {"selector": {"app": "web"}, "ports": [{"port": 80}]}});
+            backend.create("services", service).await;
+            settle().await;
+        }
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        assert!(options.event_throttle.is_active());
+        backend.stalled.send_replace(None);
+        settle().await;
+        assert!(!options.event_throttle.is_active());
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn waiting_rollouts_of_one_namespace_hold_up_none_of_another() {
     const N_ROLLOUTS: usize = 100;
     with_application(async |backend, _| {
