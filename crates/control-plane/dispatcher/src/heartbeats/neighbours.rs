@@ -1,6 +1,8 @@
 //! Collects the nodes' reports about their neighbours, and derives a verdict on each node whose
 //! heartbeats are missing. Followers pass new reports on to the leader with the heartbeats.
 
+mod table;
+
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
@@ -10,6 +12,7 @@ use kontiki_replication::{Codec, PeerMethod, ReplicaId};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use self::table::{Report, ReportTable};
 use crate::replica::ReplicaState;
 
 /// Forwards the neighbour reports that a follower has received to the leader. The method has no
@@ -28,21 +31,12 @@ const MAX_DELAY_MS: u64 = 1_500;
 /// A new leader gives agents this long to find another replica before it misses their heartbeats.
 const TAKEOVER_MS: u64 = 5_000;
 
-#[derive(Debug, Clone)]
-struct Report {
-    received_ms: u64,
-    heartbeat_period_ms: u32,
-    /// Whether each neighbour answers.
-    answers: BTreeMap<Arc<str>, bool>,
-}
-
 /// A report between replicas: the node, the report's age in milliseconds, and its other fields.
 type Forwarded = (Arc<str>, u64, u32, BTreeMap<Arc<str>, bool>);
 
 #[derive(Default)]
 pub(crate) struct NeighbourReports {
-    /// By the name of the reporting node.
-    latest: Mutex<HashMap<Arc<str>, Report>>,
+    latest: Mutex<ReportTable>,
     unreported: Mutex<HashSet<Arc<str>>>,
     /// Empty unless this replica is the leader.
     pub(crate) verdicts: watch::Sender<Arc<NeighbourVerdicts>>,
@@ -79,6 +73,28 @@ struct Votes {
     has_recent_answer: bool,
 }
 
+impl Votes {
+    fn count(reports: &ReportTable, node: &str, timing: &Timing<'_>) -> Self {
+        let mut votes = Self::default();
+        for (watcher, report) in reports.about(node) {
+            let answers = report.answers.get(node) == Some(&true);
+            let is_live = timing.is_punctual(watcher, Some(report));
+            votes.n_silent += usize::from(is_live && !answers);
+            votes.n_answering += usize::from(is_live && answers);
+            votes.has_recent_answer |= answers && timing.has_heard(watcher, timing.grace_ms);
+        }
+        votes
+    }
+
+    fn verdict(&self) -> Option<NeighbourVerdict> {
+        if self.n_silent > self.n_answering {
+            Some(NeighbourVerdict::Down)
+        } else {
+            self.has_recent_answer.then_some(NeighbourVerdict::Answering)
+        }
+    }
+}
+
 impl NeighbourReports {
     /// Records a report that this replica has received.
     pub(crate) fn record(&self, node: &Arc<str>, report: NeighbourReport, now_ms: u64) {
@@ -96,7 +112,7 @@ impl NeighbourReports {
     }
 
     pub(super) fn mark_all_unreported(&self) {
-        let nodes: Vec<_> = self.latest.lock().keys().cloned().collect();
+        let nodes: Vec<_> = self.latest.lock().watchers().cloned().collect();
         self.unreported.lock().extend(nodes);
     }
 
@@ -105,7 +121,7 @@ impl NeighbourReports {
     }
 
     pub(super) fn remove_expired(&self, now_ms: u64) {
-        self.latest.lock().retain(|_, report| report.received_ms + EXPIRY_MS > now_ms);
+        self.latest.lock().remove_if(|report| report.received_ms + EXPIRY_MS <= now_ms);
     }
 
     fn take_unreported(&self, now_ms: u64) -> Vec<Forwarded> {
@@ -135,29 +151,12 @@ impl NeighbourReports {
             return NeighbourVerdicts::new();
         }
         let latest = self.latest.lock();
-        let mut missing: HashMap<&Arc<str>, Votes> = HashMap::new();
-        for (watcher, report) in latest.iter() {
-            let is_live = timing.is_punctual(watcher, Some(report));
-            let is_recent = timing.has_heard(watcher, timing.grace_ms);
-            for (node, answers) in &report.answers {
-                if !timing.is_punctual(node, latest.get(node)) {
-                    let votes = missing.entry(node).or_default();
-                    votes.n_silent += usize::from(is_live && !answers);
-                    votes.n_answering += usize::from(is_live && *answers);
-                    votes.has_recent_answer |= is_recent && *answers;
-                }
-            }
-        }
-        let verdict = |votes: Votes| {
-            if votes.n_silent > votes.n_answering {
-                Some(NeighbourVerdict::Down)
-            } else {
-                votes.has_recent_answer.then_some(NeighbourVerdict::Answering)
-            }
-        };
-        missing
-            .into_iter()
-            .filter_map(|(node, votes)| Some((Arc::clone(node), verdict(votes)?)))
+        latest
+            .watched()
+            .filter(|node| !timing.is_punctual(node, latest.get(node)))
+            .filter_map(|node| {
+                Some((Arc::clone(node), Votes::count(&latest, node, timing).verdict()?))
+            })
             .collect()
     }
 }
@@ -273,7 +272,7 @@ mod tests {
         agent.send(Message::Neighbours(report_on_x(false))).await;
         let latest = &leader.replica.heartbeats.neighbours.latest;
         tokio::time::sleep(crate::heartbeats::REPORT_PERIOD * 3).await;
-        assert_eq!(latest.lock()["w"].answers, [("x".into(), false)].into());
+        assert_eq!(latest.lock().get("w").unwrap().answers, [("x".into(), false)].into());
     }
 
     #[test]
@@ -297,8 +296,8 @@ mod tests {
         leader.merge(follower.take_unreported(3_000), 9_000);
         leader.merge(outdated, 9_000);
         assert!(follower.take_unreported(3_000).is_empty());
-        assert!(!leader.latest.lock()["w"].answers["x"]);
+        assert!(!leader.latest.lock().get("w").unwrap().answers["x"]);
         leader.remove_expired(9_000 + EXPIRY_MS);
-        assert!(leader.latest.lock().is_empty());
+        assert!(leader.latest.lock().get("w").is_none());
     }
 }
