@@ -20,6 +20,7 @@ use kontiki_internal_proto::cluster::replica_service_server::{
 };
 use kontiki_internal_proto::v1::cluster::watch_request_from_v1;
 use kontiki_proto::cluster::{self as v1, WatchReplicasResponse};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tonic::service::Routes;
@@ -31,8 +32,10 @@ use crate::guard::MAX_OPEN_MESSAGE_BYTES;
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Messages per second, over all streams, above which the interval is stretched.
 const MESSAGES_PER_SECOND: usize = 2500;
-/// How long a replica expects to be busy with new sessions after the list has changed or a client
-/// has connected. Meanwhile it announces a longer interval than it aims for. Otherwise clients
+/// A timer that fires later than this shows that the replica's tasks have a backlog.
+const MAX_TIMER_DELAY: Duration = Duration::from_millis(500);
+/// How long a replica expects to be busy after the list has changed, a client has connected, or a
+/// timer was late. Meanwhile it announces a longer interval than it aims for. Otherwise clients
 /// would leave after a late heartbeat, and overload the other replicas in turn.
 const SURGE_TIME: Duration = Duration::from_secs(30);
 /// The announced interval grows by one second per this many streams. The local stream count is an
@@ -51,7 +54,14 @@ const NEED_A_LEADER: [&str; 5] = [
 struct Service {
     list: watch::Receiver<WatchReplicasResponse>,
     /// Each stream holds a clone, so the reference count is their number.
-    streams: Arc<()>,
+    streams: Arc<Streams>,
+}
+
+/// What all streams share.
+#[derive(Default)]
+struct Streams {
+    /// When the timer of any stream was last late.
+    late_at: Mutex<Option<Instant>>,
 }
 
 /// Serves the given list. Its `interval_ms` is filled in here.
@@ -118,7 +128,7 @@ impl v1::replica_service_server::ReplicaService for Service {
 /// The state of one client's stream.
 struct Subscriber {
     list: watch::Receiver<WatchReplicasResponse>,
-    streams: Arc<()>,
+    streams: Arc<Streams>,
     activity: SessionActivity,
     /// When the list last changed, or the stream began.
     changed: Instant,
@@ -139,6 +149,9 @@ impl Subscriber {
                 self.changed = Instant::now();
                 return changed.ok();
             }
+            if sent.elapsed() > pause + MAX_TIMER_DELAY {
+                *self.streams.late_at.lock() = Some(Instant::now());
+            }
             let last_message = self.activity.last_message(sent);
             if last_message == sent || self.interval_to_announce() != announced {
                 return Some(());
@@ -149,7 +162,8 @@ impl Subscriber {
 
     fn interval_to_announce(&self) -> Duration {
         let n_streams = Arc::strong_count(&self.streams);
-        if self.changed.elapsed() < SURGE_TIME {
+        let busy_at = self.streams.late_at.lock().map_or(self.changed, |it| it.max(self.changed));
+        if busy_at.elapsed() < SURGE_TIME {
             interval(n_streams) + slack(n_streams)
         } else {
             interval(n_streams)
@@ -251,6 +265,19 @@ mod tests {
             sender.send_modify(|list| list.generation += 1);
         }
         assert_eq!(slack(100), Duration::ZERO);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn replica_with_many_clients_announces_slack_while_it_is_late() {
+        let (_sender, service) = start();
+        let activity = SessionActivity::default();
+        let _others = vec![Arc::clone(&service.streams); 2000];
+        let mut lists = subscribe(&service, &activity, true).await;
+        during_session(&mut lists, &activity).await;
+        // Nothing polls the stream while its timer expires.
+        tokio::time::advance(INTERVAL + 2 * MAX_TIMER_DELAY).await;
+        let intervals = during_session(&mut lists, &activity).await;
+        assert_eq!(intervals, [INTERVAL + MAX_SLACK, INTERVAL]);
     }
 
     #[tokio::test]
