@@ -67,6 +67,13 @@ impl ConcurrencyLimiter {
     }
 }
 
+impl Permit {
+    /// The number of the limiter's permits that are in use, including this one.
+    pub fn n_in_use(&self) -> usize {
+        self.limiter.usage.lock().count
+    }
+}
+
 impl Drop for Permit {
     fn drop(&mut self) {
         let mut usage = self.limiter.usage.lock();

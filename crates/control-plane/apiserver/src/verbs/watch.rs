@@ -41,6 +41,8 @@ pub(crate) const BOOKMARK_INTERVAL: Duration = Duration::from_secs(55);
 /// How often a watch checks whether changes to other objects have left its client so far behind
 /// that it needs an early bookmark.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// The number of those checks per second, over all watches, above which the interval is stretched.
+const PROGRESS_CHECKS_PER_SECOND: usize = 1000;
 /// The minimum lifetime of a watch without a timeout (upstream's `--min-request-timeout`).
 const MIN_TIMEOUT: Duration = Duration::from_secs(1800);
 
@@ -209,12 +211,15 @@ impl Plan {
     }
 }
 
+fn progress_interval(n_watches: usize) -> Duration {
+    PROGRESS_INTERVAL.max(Duration::from_secs((n_watches / PROGRESS_CHECKS_PER_SECOND) as u64))
+}
+
 fn stream(
     started: StartedWatch,
 ) -> impl futures::Stream<Item = Result<WatchEvent, Status>> + Send + 'static {
     let StartedWatch { permit, reader, mut cursor, hold, plan } = started;
     async_stream::stream! {
-        let _permit = permit;
         let mut hold = Some(hold);
         // A single timer for the end and for all bookmarks, because it is polled with every event.
         let timer = tokio::time::sleep(plan.timeout);
@@ -232,10 +237,12 @@ fn stream(
         if !plan.follows {
             return;
         }
-        let next_check = || end.min(Instant::now() + plan.bookmark_interval.min(PROGRESS_INTERVAL));
+        let next_check = |bookmark_due: Instant| {
+            end.min(bookmark_due).min(Instant::now() + progress_interval(permit.n_in_use()))
+        };
         let mut bookmark_due = Instant::now() + plan.bookmark_interval;
         if plan.bookmarks {
-            timer.as_mut().reset(next_check());
+            timer.as_mut().reset(next_check(bookmark_due));
         }
         let mut last_bookmark = cursor;
         loop {
@@ -269,7 +276,7 @@ fn stream(
                     if is_due {
                         bookmark_due = Instant::now() + plan.bookmark_interval;
                     }
-                    timer.as_mut().reset(next_check());
+                    timer.as_mut().reset(next_check(bookmark_due));
                     if cursor > last_bookmark && (is_due || reader.is_far_behind(last_bookmark)) {
                         last_bookmark = cursor;
                         yield Ok(WatchEvent::Bookmark { revision: cursor, initial_end: false });
