@@ -53,7 +53,8 @@ mod usage;
 mod watch;
 mod workloads;
 
-pub const BENCHES: &[Bench] = &[
+/// A constant would be compiled again in the crate of the binary, which is optimized for size.
+pub static BENCHES: &[Bench] = &[
     create_pods::BENCH,
     get::BENCH,
     grpc::CREATE_PODS,
@@ -77,4 +78,4 @@ pub const BENCHES: &[Bench] = &[
     job::BENCH,
 ];
 
-pub const IN_PROCESS: &[InProcess] = &[schedule::BENCH, services::BENCH];
+pub static IN_PROCESS: &[InProcess] = &[schedule::BENCH, services::BENCH];
