@@ -18,7 +18,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     # Newer systems would make the binary depend on a newer C library.
     container: debian:12
-    timeout-minutes: 120
+    timeout-minutes: 180
     steps:
       - name: Install git, without which the checkout has no commit to embed
         run: apt-get update -qq && apt-get install -y -qq --no-install-recommends ca-certificates git

@@ -1,4 +1,5 @@
 """Compares the CPU time of common requests on a local Kontiki cluster and on kube-apiserver with etcd. Both clusters must be new.
+Without a kubeconfig of kube-apiserver, only Kontiki is measured.
 
 The clusters take turns, so that a change in the machine's speed affects both. A figure is the CPU time of all servers of a cluster, less
 what they use while they are idle. Kontiki's figures include its controllers.
@@ -98,25 +99,39 @@ def compare(kontiki: Cluster, kubernetes: Cluster, n_rounds: int, name_filter: s
         each = [their_cost / our_cost for our_cost, their_cost in rounds]
         ratios[ours.name] = statistics.median(each)
         print(f"{ours.name:38} {our_ms:9.3f} {their_ms:11.3f}  {ratios[ours.name]:5.1f} ({min(each):.1f} to {max(each):.1f})")
-    if not ratios:
-        sys.exit(f"no request has {name_filter!r} in its name")
     worst = min(ratios, key=lambda name: ratios[name])
     print(f"worst ratio: {ratios[worst]:.1f} ({worst})")
     print(f"median ratio: {statistics.median(ratios.values()):.1f}")
 
 
+def measure_alone(kontiki: Cluster, n_rounds: int, name_filter: str) -> None:
+    print("ms of CPU time in all servers")
+    for operation in kontiki.operations:
+        if name_filter in operation.name:
+            kontiki.warm_up(operation)
+            cost_ms = statistics.median(kontiki.cost_ms(operation) for _ in range(n_rounds))
+            print(f"{operation.name:38} {cost_ms:9.3f}")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--data-dir", type=Path, required=True, help="the directory of the local Kontiki cluster")
-    parser.add_argument("--kubeconfig", type=Path, required=True, help="the kubeconfig of kube-apiserver")
-    parser.add_argument("--pids", type=int, nargs="+", required=True, help="the processes of kube-apiserver and etcd")
+    parser.add_argument("--kubeconfig", type=Path, help="the kubeconfig of kube-apiserver")
+    parser.add_argument("--pids", type=int, nargs="+", help="the processes of kube-apiserver and etcd")
     parser.add_argument("--rounds", type=int, default=7, help="the turns of each cluster for each request (default: 7)")
     parser.add_argument("--only", default="", metavar="TEXT", help="measure only the requests whose names contain this text")
     args = parser.parse_args()
     if args.rounds < 1:
         parser.error("--rounds must be at least 1")
+    if (args.kubeconfig is None) != (args.pids is None):
+        parser.error("--kubeconfig and --pids must be given together")
     try:
         kontiki = local_cluster(args.data_dir)
+        if not any(args.only in operation.name for operation in kontiki.operations):
+            sys.exit(f"no request has {args.only!r} in its name")
+        if args.kubeconfig is None:
+            measure_alone(kontiki, args.rounds, args.only)
+            return
         kubeconfig = Kubeconfig(args.kubeconfig)
         kubernetes = Cluster(kubeconfig, [kubeconfig.server], args.pids)
         compare(kontiki, kubernetes, args.rounds, args.only)
