@@ -1,9 +1,16 @@
 //! The cryptography of all TLS connections.
 
+mod hybrid;
+
 use rustls::crypto::CryptoProvider;
 
-/// Returns rustls's provider for `ring`, which Kontiki also uses for tokens and encryption at rest.
-#[expect(deprecated, reason = "ring has no post-quantum key exchange, but is otherwise supported")]
+/// Returns rustls's provider for `ring`, with the key exchange X25519MLKEM768 as its first choice.
+///
+/// Browsers and current Go programs send a key share for that group. Without it, rustls would ask
+/// them to start again with P-384, which costs a round trip and several times the CPU time.
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, which is added here")]
 pub fn provider() -> CryptoProvider {
-    rustls::crypto::ring::default_provider()
+    let mut provider = rustls::crypto::ring::default_provider();
+    provider.kx_groups.insert(0, &hybrid::X25519MlKem768);
+    provider
 }

@@ -306,6 +306,8 @@ async fn tls_sessions_are_resumed_and_old_clients_can_name_their_protocol() {
         let name = ServerName::try_from("a.io").unwrap();
         let mut stream = connector.connect(name, stream).await.unwrap();
         assert_eq!(stream.get_ref().1.handshake_kind(), Some(expected));
+        let group = stream.get_ref().1.negotiated_key_exchange_group().unwrap();
+        assert_eq!(group.name(), rustls::NamedGroup::X25519MLKEM768);
         raw::write(&mut stream, "GET / HTTP/1.0||").await;
         assert!(raw::read_message(&mut stream).await.starts_with("HTTP/1.0 404"));
     }
