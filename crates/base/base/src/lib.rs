@@ -18,6 +18,7 @@ pub mod json;
 pub mod keyed_semaphore;
 pub mod limits;
 pub mod metrics;
+pub mod multimap;
 pub mod procfs;
 pub mod random;
 pub mod resource_pattern;

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use kontiki_base::multimap::MultiMap;
 use kontiki_base::resources::{NAMESPACES, ResourceId, SERVICES};
 use kontiki_routes::gateway::{
     self, Context, EvaluatedRoute, GRANTS, GRPC_ROUTES, Gateways, HTTP_ROUTES, LISTENER_SETS,
@@ -31,7 +32,7 @@ pub struct GatewayIndex {
     policies: Evaluation<Policies>,
     routes: BTreeMap<Key, IndexedRoute>,
     /// The routes that have read each object.
-    readers: BTreeMap<Key, BTreeSet<Key>>,
+    readers: MultiMap<Key, Key>,
     /// The objects of `ROUTE_INPUTS` that the routes were evaluated with.
     seen: [Collection; ROUTE_INPUTS.len()],
     settings_revision: Option<Revision>,
@@ -150,12 +151,7 @@ impl GatewayIndex {
     fn update_route(&mut self, snapshot: &Snapshot, key: Key) -> bool {
         let old = self.routes.remove(&key);
         for input in old.iter().flat_map(|old| &old.inputs) {
-            if let Some(readers) = self.readers.get_mut(input) {
-                readers.remove(&key);
-                if readers.is_empty() {
-                    self.readers.remove(input);
-                }
-            }
+            self.readers.remove(input, &key);
         }
         let new = snapshot.get(&key).and_then(|object| self.evaluate_route(snapshot, object));
         let [old_routes, new_routes] =
@@ -163,7 +159,7 @@ impl GatewayIndex {
         let has_changed = old_routes != new_routes;
         if let Some(new) = new {
             for input in &new.inputs {
-                self.readers.entry(input.clone()).or_default().insert(key.clone());
+                self.readers.insert(input.clone(), key.clone());
             }
             self.routes.insert(key, new);
         }
@@ -207,12 +203,11 @@ impl GatewayIndex {
     }
 
     fn reader_keys(&self, key: &Key) -> impl Iterator<Item = &Key> {
-        let readers = if key.resource == GRANTS {
+        if key.resource == GRANTS {
             self.readers.get(&grants_key(&key.namespace))
         } else {
             self.readers.get(key)
-        };
-        readers.into_iter().flatten()
+        }
     }
 
     /// Whether the evaluation of any object depends on this one.

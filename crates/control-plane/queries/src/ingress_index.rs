@@ -1,10 +1,10 @@
 //! An index from Secrets and Services to the Ingresses that refer to them. It avoids reading all
 //! Ingresses for each lookup.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::networking::v1::Ingress;
+use kontiki_base::multimap::MultiMap;
 use kontiki_base::resources::{INGRESSES, SECRETS, SERVICES};
 use kontiki_routes::ingress;
 use kontiki_state::{Collection, Difference, Key, Object, Snapshot};
@@ -12,7 +12,7 @@ use kontiki_state::{Collection, Difference, Key, Object, Snapshot};
 #[derive(Default)]
 pub struct IngressIndex {
     seen: Collection,
-    users: BTreeMap<Key, BTreeSet<Key>>,
+    users: MultiMap<Key, Key>,
 }
 
 impl IngressIndex {
@@ -24,16 +24,12 @@ impl IngressIndex {
         for Difference { old, new } in self.seen.diff(&current) {
             if let Some(old) = old {
                 for key in Self::references(old) {
-                    let users = self.users.entry(key.clone()).or_default();
-                    users.remove(&old.key);
-                    if users.is_empty() {
-                        self.users.remove(&key);
-                    }
+                    self.users.remove(&key, &old.key);
                 }
             }
             if let Some(new) = new {
                 for key in Self::references(new) {
-                    self.users.entry(key).or_default().insert(new.key.clone());
+                    self.users.insert(key, new.key.clone());
                 }
             }
             changed.extend(old.into_iter().chain(new).cloned());
@@ -44,7 +40,7 @@ impl IngressIndex {
 
     /// Returns the Ingresses, of any class, that refer to the Secret or Service `key`.
     pub fn users<'a>(&'a self, key: &Key) -> impl Iterator<Item = &'a Key> + use<'a> {
-        self.users.get(key).into_iter().flatten()
+        self.users.get(key)
     }
 
     /// The Secrets and Services that an Ingress names. The list is empty if the Ingress cannot be

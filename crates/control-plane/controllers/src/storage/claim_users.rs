@@ -1,9 +1,10 @@
 //! The pods that refer to each PersistentVolumeClaim of a namespace.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kontiki_apimachinery::volumes::pod_claim_names;
+use kontiki_base::multimap::MultiMap;
 use kontiki_base::resources::PODS;
 
 use crate::framework::pods::may_have_claims;
@@ -13,7 +14,7 @@ use crate::framework::summary::{Expiry, Group, Summarized, Summary};
 #[derive(Default)]
 pub struct ClaimUsers {
     claims_by_pod: BTreeMap<Arc<str>, Vec<String>>,
-    pods_by_claim: BTreeMap<String, BTreeSet<Arc<str>>>,
+    pods_by_claim: MultiMap<String, Arc<str>>,
 }
 
 /// Finds the pods of a namespace's claims. Pods that cannot be decoded are missing, which the
@@ -30,7 +31,7 @@ impl ClaimUsers {
         namespace: &str,
         claim: &str,
     ) -> impl Iterator<Item = Stored<PartialPod>> {
-        let names = self.pods_by_claim.get(claim).into_iter().flatten();
+        let names = self.pods_by_claim.get(claim);
         names.filter_map(|name| view.try_decode(view.snapshot.find(PODS, namespace, name)?))
     }
 }
@@ -50,7 +51,7 @@ impl Summary for ClaimUsers {
         let name = &pod.object.key.name;
         let claims = pod_claim_names(&pod);
         for claim in &claims {
-            self.pods_by_claim.entry(claim.clone()).or_default().insert(Arc::clone(name));
+            self.pods_by_claim.insert(claim.clone(), Arc::clone(name));
         }
         self.claims_by_pod.insert(Arc::clone(name), claims);
         Ok(None)
@@ -58,12 +59,7 @@ impl Summary for ClaimUsers {
 
     fn remove(&mut self, name: &str) {
         for claim in self.claims_by_pod.remove(name).into_iter().flatten() {
-            if let Some(pods) = self.pods_by_claim.get_mut(&claim) {
-                pods.remove(name);
-                if pods.is_empty() {
-                    self.pods_by_claim.remove(&claim);
-                }
-            }
+            self.pods_by_claim.remove(&claim, name);
         }
     }
 }

@@ -298,6 +298,6 @@ mod tests {
         assert!(follower.take_unreported(3_000).is_empty());
         assert!(!leader.latest.lock().get("w").unwrap().answers["x"]);
         leader.remove_expired(9_000 + EXPIRY_MS);
-        assert!(leader.latest.lock().get("w").is_none());
+        assert!(leader.latest.lock().watchers().next().is_none());
     }
 }

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_apimachinery::selector::Lookup as _;
+use kontiki_base::multimap::MultiMap;
 
 use crate::cache::set_or_remove;
 use crate::pod_info::selector::{Labels, Selector};
@@ -37,7 +38,7 @@ pub struct Workloads {
     services: BTreeMap<(String, String), Labels>,
     /// Service names by label. Each Service is listed under one label of its selector: the one with
     /// the fewest Services when the Service was added.
-    services_by_label: BTreeMap<NamespacedLabel, BTreeSet<String>>,
+    services_by_label: MultiMap<NamespacedLabel, String>,
     owners: BTreeMap<(Owner, String, String), Selector>,
 }
 
@@ -53,21 +54,15 @@ impl Workloads {
             return;
         }
         for (key, value) in self.services.remove(&key).into_iter().flatten() {
-            let label = namespaced(namespace, &key, &value);
-            if let Some(names) = self.services_by_label.get_mut(&label) {
-                names.remove(name);
-                if names.is_empty() {
-                    self.services_by_label.remove(&label);
-                }
-            }
+            self.services_by_label.remove(&namespaced(namespace, &key, &value), name);
         }
         let Some(selector) = selector else { return };
         let rarest = selector
             .iter()
             .map(|(key, value)| namespaced(namespace, key, value))
-            .min_by_key(|label| self.services_by_label.get(label).map_or(0, BTreeSet::len));
+            .min_by_key(|label| self.services_by_label.get(label).len());
         if let Some(label) = rarest {
-            self.services_by_label.entry(label).or_default().insert(name.to_owned());
+            self.services_by_label.insert(label, name.to_owned());
             self.services.insert(key, selector);
         }
     }
@@ -91,7 +86,7 @@ impl Workloads {
         let mut service_labels = Labels::new();
         for (key, value) in &pod.group.labels {
             let label = namespaced(namespace, key, value);
-            for name in self.services_by_label.get(&label).into_iter().flatten() {
+            for name in self.services_by_label.get(&label) {
                 let service = self.services.get(&(namespace.to_owned(), name.clone()));
                 let selects = |selector: &&Labels| {
                     selector

@@ -1,15 +1,15 @@
 //! Finds the VolumeAttachments of a volume or of a node without reading the others.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use kontiki_base::multimap::MultiMap;
 use kontiki_base::resources::VOLUME_ATTACHMENTS;
 use kontiki_state::{Collection, Difference, Object};
 
 use crate::framework::view::View;
 
 /// The names of attachments, by the value of one of their fields.
-type Names = BTreeMap<String, BTreeSet<Arc<str>>>;
+type Names = MultiMap<String, Arc<str>>;
 
 #[derive(Default)]
 pub(crate) struct AttachmentIndex {
@@ -34,13 +34,13 @@ impl AttachmentIndex {
         for Difference { old, new } in self.seen.diff(&current) {
             if let Some(old) = old {
                 let (volume, node) = volume_and_node(old);
-                remove(&mut self.by_volume, &volume, &old.key.name);
-                remove(&mut self.by_node, &node, &old.key.name);
+                self.by_volume.remove(&volume, &old.key.name);
+                self.by_node.remove(&node, &old.key.name);
             }
             if let Some(new) = new {
                 let (volume, node) = volume_and_node(new);
-                self.by_volume.entry(volume).or_default().insert(Arc::clone(&new.key.name));
-                self.by_node.entry(node).or_default().insert(Arc::clone(&new.key.name));
+                self.by_volume.insert(volume, Arc::clone(&new.key.name));
+                self.by_node.insert(node, Arc::clone(&new.key.name));
             }
         }
         self.seen = current;
@@ -55,16 +55,6 @@ fn volume_and_node(attachment: &Object) -> (String, String) {
     (volume.to_owned(), node.to_owned())
 }
 
-fn remove(index: &mut Names, value: &str, name: &str) {
-    if let Some(names) = index.get_mut(value) {
-        names.remove(name);
-        if names.is_empty() {
-            index.remove(value);
-        }
-    }
-}
-
 fn look_up(view: &View<'_>, index: &Names, value: &str) -> Vec<Arc<Object>> {
-    let names = index.get(value).into_iter().flatten();
-    names.filter_map(|name| view.snapshot.find(VOLUME_ATTACHMENTS, "", name)).collect()
+    index.get(value).filter_map(|name| view.snapshot.find(VOLUME_ATTACHMENTS, "", name)).collect()
 }

@@ -1,8 +1,10 @@
 //! The latest report of each node, indexed by the neighbours that it names. With the index, the
 //! leader only reads the reports about nodes whose heartbeats are missing.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+
+use kontiki_base::multimap::MultiMap;
 
 #[derive(Debug, Clone)]
 pub(super) struct Report {
@@ -13,7 +15,7 @@ pub(super) struct Report {
 }
 
 /// The names of the nodes whose reports name a neighbour, by that neighbour.
-type Watchers = HashMap<Arc<str>, BTreeSet<Arc<str>>>;
+type Watchers = MultiMap<Arc<str>, Arc<str>>;
 
 #[derive(Default)]
 pub(super) struct ReportTable {
@@ -38,8 +40,7 @@ impl ReportTable {
 
     /// The reports that name a node, each with its sender.
     pub(super) fn about(&self, node: &str) -> impl Iterator<Item = (&Arc<str>, &Report)> {
-        let watchers = self.watchers.get(node).into_iter().flatten();
-        watchers.filter_map(|watcher| self.by_watcher.get_key_value(watcher))
+        self.watchers.get(node).filter_map(|watcher| self.by_watcher.get_key_value(watcher))
     }
 
     pub(super) fn insert(&mut self, watcher: Arc<str>, report: Report) {
@@ -50,7 +51,7 @@ impl ReportTable {
                 remove_from_index(&mut self.watchers, &watcher, previous);
             }
             for node in report.answers.keys() {
-                self.watchers.entry(Arc::clone(node)).or_default().insert(Arc::clone(&watcher));
+                self.watchers.insert(Arc::clone(node), Arc::clone(&watcher));
             }
         }
         self.by_watcher.insert(watcher, report);
@@ -65,12 +66,7 @@ impl ReportTable {
 
 fn remove_from_index(index: &mut Watchers, watcher: &str, report: &Report) {
     for node in report.answers.keys() {
-        if let Some(watchers) = index.get_mut(node) {
-            watchers.remove(watcher);
-            if watchers.is_empty() {
-                index.remove(node);
-            }
-        }
+        index.remove(node, watcher);
     }
 }
 
@@ -98,6 +94,6 @@ mod tests {
         assert_eq!(watchers_of(&table, "z"), ["a"]);
         table.remove_if(|report| report.received_ms < 2);
         assert_eq!(Vec::from_iter(table.watchers().map(|it| &**it)), ["a"]);
-        assert_eq!(BTreeSet::from_iter(table.watched().map(|it| &**it)), ["x", "z"].into());
+        assert_eq!(Vec::from_iter(table.watched().map(|it| &**it)), ["x", "z"]);
     }
 }
