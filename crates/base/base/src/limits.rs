@@ -85,6 +85,8 @@ pub const STREAM_WINDOW_BYTES: u32 = 512 * KIB as u32;
 pub const REQUESTS_IN_FLIGHT: u32 = 1024;
 /// Longest wait for a TLS handshake and for request headers.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A timer that fires later than this shows that the process's tasks have a backlog.
+pub const MAX_TIMER_DELAY: Duration = Duration::from_millis(500);
 /// How long a TCP connection may be silent before the kernel probes the peer, and the interval of
 /// these probes. HTTP/1 has no pings, so nothing else ends a quiet stream whose peer is gone.
 pub const TCP_KEEP_ALIVE: Duration = Duration::from_secs(30);

@@ -12,6 +12,7 @@ use axum::extract::{Request as HttpRequest, State};
 use axum::middleware::{Next, from_fn_with_state};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use kontiki_base::limits::MAX_TIMER_DELAY;
 use kontiki_consensus::Contact;
 use kontiki_failover::SessionActivity;
 use kontiki_internal_proto::cluster::WatchReplicasRequest;
@@ -32,8 +33,6 @@ use crate::guard::MAX_OPEN_MESSAGE_BYTES;
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Messages per second, over all streams, above which the interval is stretched.
 const MESSAGES_PER_SECOND: usize = 2500;
-/// A timer that fires later than this shows that the replica's tasks have a backlog.
-const MAX_TIMER_DELAY: Duration = Duration::from_millis(500);
 /// How long a replica expects to be busy after the list has changed, a client has connected, or a
 /// timer was late. Meanwhile it announces a longer interval than it aims for. Otherwise clients
 /// would leave after a late heartbeat, and overload the other replicas in turn.

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kontiki_base::limits::MAX_TIMER_DELAY;
 use kontiki_queries::cluster_settings;
 use kontiki_replication::{Codec, PeerMethod, ReplicaId};
 use parking_lot::Mutex;
@@ -16,8 +17,6 @@ use crate::replica::ReplicaState;
 
 /// Tells the leader that the caller is overloaded. The method has no response.
 const REPORT: PeerMethod<(), ()> = PeerMethod::new("overloaded", Codec::EMPTY, Codec::EMPTY);
-/// A timer that fires later than this shows that the replica's tasks have a backlog.
-const MAX_TIMER_DELAY: Duration = Duration::from_millis(500);
 /// A shorter backlog costs no node its session or a significant part of its grace period.
 const MIN_BACKLOG: Duration = Duration::from_secs(4);
 /// Only the beginning of a longer overload counts, so that a replica that is always overloaded
