@@ -110,8 +110,28 @@ impl Snapshot {
 
     /// Objects that name `uid` among their owners, by resource, namespace and name.
     pub fn by_owner<'a>(&'a self, uid: &'a str) -> impl Iterator<Item = Arc<Object>> {
-        lookup(&self.owners, uid)
-            .map(|key| self.get(key).expect("the owner index only refers to stored objects"))
+        lookup(&self.owners, uid).map(|key| self.resolve_dependent(key))
+    }
+
+    /// Like `by_owner`, for one resource and namespace. The owner's other dependents are not
+    /// visited, so finding a DaemonSet's revisions does not depend on the number of its pods.
+    pub fn by_owner_in<'a>(
+        &'a self,
+        uid: &str,
+        resource: &ResourceId,
+        namespace: &str,
+    ) -> impl Iterator<Item = Arc<Object>> + use<'a> {
+        let start = Indexed { value: uid.into(), target: Key::new(resource, namespace, "") };
+        let entries = self.owners.range(start.clone()..).take_while(move |entry| {
+            entry.value == start.value
+                && entry.target.resource == start.target.resource
+                && entry.target.namespace == start.target.namespace
+        });
+        entries.map(|entry| self.resolve_dependent(&entry.target))
+    }
+
+    fn resolve_dependent(&self, key: &Key) -> Arc<Object> {
+        self.get(key).expect("the owner index only refers to stored objects")
     }
 
     /// Resources that have objects, in order.

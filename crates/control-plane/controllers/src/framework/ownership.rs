@@ -32,7 +32,8 @@ where
 {
     let is_owner_deleting = owner.metadata().deletion_timestamp.is_some();
     let mut claimed = Vec::new();
-    for object in view.controlled_objects::<T>(owner.as_owner())? {
+    for object in view.controlled_objects::<T>(owner.as_owner()) {
+        let object = object?;
         if selects(selector, &object.header.labels) {
             claimed.push(typed(object)?);
         } else if !is_owner_deleting {

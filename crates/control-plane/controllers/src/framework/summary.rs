@@ -107,12 +107,8 @@ impl Group {
     fn pods(&self, view: &View<'_>) -> Vec<Arc<Object>> {
         let mut pods = select(view.snapshot, PODS, &self.namespace, &self.selector);
         if self.includes_dependents {
-            let dependents = view.snapshot.by_owner(&self.uid);
-            pods.extend(dependents.filter(|it| {
-                it.key.resource == PODS
-                    && it.key.namespace == self.namespace
-                    && !self.selector.matches(&it.header.labels)
-            }));
+            let dependents = view.snapshot.by_owner_in(&self.uid, PODS, &self.namespace);
+            pods.extend(dependents.filter(|it| !self.selector.matches(&it.header.labels)));
         }
         pods
     }

@@ -237,22 +237,18 @@ impl View<'_> {
     where
         T: Resource + DeserializeOwned + Send + Sync + 'static,
     {
-        self.controlled_objects::<T>(owner)?.into_iter().map(typed).collect()
+        self.controlled_objects::<T>(owner).map(|object| typed(object?)).collect()
     }
 
-    /// Like `controlled`, but leaves the objects undecoded.
-    pub fn controlled_objects<T: Resource>(
-        &self,
-        owner: OwnerId<'_>,
-    ) -> Result<Vec<Arc<Object>>, Error> {
-        let resource = resource_of::<T>();
-        let mut found = Vec::new();
-        for object in self.snapshot.by_owner(owner.uid) {
-            if object.key.resource == resource && owner.controls(&object)? {
-                found.push(object);
-            }
-        }
-        Ok(found)
+    /// Like `controlled`, but leaves the objects undecoded, and only reads those that are taken.
+    pub fn controlled_objects<'a, T: Resource>(
+        &'a self,
+        owner: OwnerId<'a>,
+    ) -> impl Iterator<Item = Result<Arc<Object>, Error>> + use<'a, T> {
+        let dependents = self.snapshot.by_owner_in(owner.uid, &resource_of::<T>(), owner.namespace);
+        dependents.filter_map(move |object| {
+            owner.controls(&object).map(|is_controlled| is_controlled.then_some(object)).transpose()
+        })
     }
 
     /// The work keys of all objects of a resource.

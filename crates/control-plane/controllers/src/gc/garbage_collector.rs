@@ -11,6 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kontiki_apimachinery::meta::{
     FOREGROUND_FINALIZER, ORPHAN_FINALIZER, group_of, remove_finalizer,
 };
+use kontiki_base::limits::PROPOSAL_OPS;
 use kontiki_base::resources::{NAMESPACES, ResourceId};
 use kontiki_registry::pod_header::sole_controller;
 use kontiki_scheme::kind::Kind;
@@ -99,15 +100,11 @@ fn begins_to_wait(previous: &Object, object: &Object) -> bool {
 
 /// Maps an owner that is gone or waiting to its dependents, which may have to be deleted.
 fn dependent_keys(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    let mut dependents = view.snapshot.by_owner(&object.header.uid).peekable();
-    if dependents.peek().is_none() || view.kinds.by_resource(&object.key.resource).is_none() {
+    let is_leaving = view.is_gone(object) || is_waiting(object);
+    if !is_leaving || view.kinds.by_resource(&object.key.resource).is_none() {
         return Vec::new();
     }
-    if view.is_gone(object) || is_waiting(object) {
-        dependents.map(|dependent| key_of(&dependent)).collect()
-    } else {
-        Vec::new()
-    }
+    view.snapshot.by_owner(&object.header.uid).map(|dependent| key_of(&dependent)).collect()
 }
 
 /// Maps a change to the object itself if it may have to be deleted or finalized, and to the owners
@@ -298,7 +295,8 @@ fn finalize(
     plan: &mut Plan,
 ) -> Result<(), Error> {
     if has_finalizer(meta, ORPHAN_FINALIZER) {
-        let dependents = Vec::from_iter(dependents_of(view, object));
+        // No more dependents would fit into a proposal.
+        let dependents = Vec::from_iter(dependents_of(view, object).take(PROPOSAL_OPS));
         for dependent in &dependents {
             plan.edit(dependent, |value| remove_owner(value, &object.header.uid));
         }

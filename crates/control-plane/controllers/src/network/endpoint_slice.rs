@@ -116,7 +116,8 @@ fn families(service: &Service) -> Vec<String> {
 }
 
 fn owned_slices(view: &View<'_>, service: &Stored<Service>) -> Result<Vec<Arc<Object>>, Error> {
-    let mut slices = view.controlled_objects::<EndpointSlice>(service.as_owner())?;
+    let slices = view.controlled_objects::<EndpointSlice>(service.as_owner());
+    let mut slices = slices.collect::<Result<Vec<_>, _>>()?;
     slices
         .retain(|slice| slice.header.label(MANAGED_BY) == Some(MANAGER) && !slice.header.deleting);
     Ok(slices)

@@ -4,7 +4,6 @@
 mod summary;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::ReplicaSetStatus;
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
@@ -138,13 +137,16 @@ fn related_per_node<T: Replicated>(
     pods: &Replicas,
 ) -> Result<BTreeMap<String, usize>, Error> {
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
-    let mut count = |pods: &[Arc<Object>]| {
-        for node in pods.iter().filter(|pod| is_active(pod)).filter_map(|pod| header_node_name(pod))
+    let mut count = |pod: &Object| {
+        if is_active(pod)
+            && let Some(node) = header_node_name(pod)
         {
             *counts.entry(node.to_owned()).or_default() += 1;
         }
     };
-    count(&Vec::from_iter(pods.active.values().map(|pod| Arc::clone(&pod.object))));
+    for pod in pods.active.values() {
+        count(&pod.object);
+    }
     if let Some(owner) = controller_of(set.metadata()) {
         let owner = OwnerId {
             namespace: set.namespace(),
@@ -154,7 +156,9 @@ fn related_per_node<T: Replicated>(
         };
         for sibling in view.controlled::<T>(owner)? {
             if sibling.uid() != set.uid() {
-                count(&view.controlled_objects::<Pod>(sibling.as_owner())?);
+                for pod in view.controlled_objects::<Pod>(sibling.as_owner()) {
+                    count(&*pod?);
+                }
             }
         }
     }

@@ -86,10 +86,7 @@ pub(super) fn owned(
     owner: &Object,
     resource: &ResourceId,
 ) -> Vec<Arc<Object>> {
-    snapshot
-        .by_owner(&owner.header.uid)
-        .filter(|it| it.key.resource == *resource && it.key.namespace == owner.key.namespace)
-        .collect()
+    snapshot.by_owner_in(&owner.header.uid, resource, &owner.key.namespace).collect()
 }
 
 /// The pods of a workload or a Job in any phase, the oldest first.

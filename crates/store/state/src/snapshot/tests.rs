@@ -1,7 +1,7 @@
 //! Tests of list order, indexes, snapshot isolation and validation.
 
 use bytes::Bytes;
-use kontiki_base::resources::{NODES, PODS};
+use kontiki_base::resources::{NODES, PODS, SERVICES};
 
 use super::*;
 use crate::Header;
@@ -48,6 +48,26 @@ fn indexes_find_objects_by_node_and_owner() {
     assert_eq!(names(snapshot.by_field(PODS, "spec.nodeName", "n")), "");
     assert_eq!(names(snapshot.by_owner("owner-of-x")), "a/x b/x");
     assert_eq!(names(snapshot.by_owner("owner-of-")), "");
+}
+
+#[test]
+fn dependents_of_one_resource_are_found_without_reading_the_others() {
+    let mut snapshot = sample();
+    // Reading any of these entries would panic, because their objects do not exist.
+    for (owner, resource, namespace) in [
+        ("owner-of-x", NODES, "b"),
+        ("owner-of-x", PODS, "c"),
+        ("owner-of-x", SERVICES, "b"),
+        ("owner-of-y", SERVICES, "a"),
+        ("owner-of-z2", PODS, "c"),
+    ] {
+        let target = Key::new(resource, namespace, "missing");
+        snapshot.owners.insert(Indexed { value: owner.into(), target });
+    }
+    assert_eq!(names(snapshot.by_owner_in("owner-of-x", PODS, "b")), "b/x");
+    assert_eq!(names(snapshot.by_owner_in("owner-of-y", PODS, "a")), "a/y");
+    assert_eq!(names(snapshot.by_owner_in("owner-of-y", PODS, "b")), "");
+    assert_eq!(names(snapshot.by_owner_in("owner-of-z", PODS, "c")), "c/z");
 }
 
 #[test]

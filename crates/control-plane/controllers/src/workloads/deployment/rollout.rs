@@ -3,7 +3,7 @@
 
 use k8s_openapi::Resource;
 use k8s_openapi::api::apps::v1::ReplicaSet;
-use kontiki_base::resources::PODS;
+use k8s_openapi::api::core::v1::Pod;
 
 use super::Reconciler;
 use super::replica_sets::WorkingSet;
@@ -62,11 +62,8 @@ impl Reconciler<'_> {
                 name: set.name(),
                 uid: set.uid(),
             };
-            for object in self.view.snapshot.by_owner(owner.uid) {
-                if object.key.resource == PODS
-                    && !header_phase(&object).is_terminal()
-                    && owner.controls(&object)?
-                {
+            for pod in self.view.controlled_objects::<Pod>(owner) {
+                if !header_phase(&*pod?).is_terminal() {
                     return Ok(true);
                 }
             }
