@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
-use futures::future::try_join_all;
+use futures::future::{select_all, try_join_all};
 use kontiki_apimachinery::time::{rfc3339, rfc3339_micro};
 use kontiki_base::clock::SystemClock;
 use kontiki_client::api::ApiClient;
@@ -21,7 +21,7 @@ use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 use tokio::sync::{Mutex, mpsc};
-use tokio::time::{interval, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::pod::{Action, Pod, Reporter};
 use super::{machine, pod_capacity};
@@ -124,18 +124,30 @@ impl<'a> RestNodes<'a> {
         wait_for("nodes without taints", self.n_nodes as u64, n_untainted).await
     }
 
-    /// Renews one Lease after another, until the future is dropped or a request fails.
+    /// Renews the Leases until the future is dropped or a request fails.
+    ///
+    /// This uses all of the benchmark's connections. With only one, a busy server would delay each
+    /// round beyond the grace period, and its controllers would take the nodes for lost.
     pub async fn renew_leases(&self) -> Result<Infallible> {
+        let n_workers = self.load.connections.min(self.n_nodes);
+        let renewals = (0..n_workers).map(|first| Box::pin(self.renew_share(first, n_workers)));
+        select_all(renewals).await.0
+    }
+
+    /// Renews the Lease of the node `first`, and of every `step`th node after it.
+    async fn renew_share(&self, first: usize, step: usize) -> Result<Infallible> {
         let mut worker = Worker::new(self.load.client.clone());
-        let mut ticks = interval(RENEWAL_PERIOD.div_f64(self.n_nodes as f64));
+        let mut round_start = Instant::now();
         loop {
-            for idx in 0..self.n_nodes {
-                ticks.tick().await;
+            for idx in (first..self.n_nodes).step_by(step) {
+                let offset = RENEWAL_PERIOD.mul_f64(idx as f64 / self.n_nodes as f64);
+                sleep_until(round_start + offset).await;
                 let path = format!("{LEASES}/{}", machine::name(&self.load.namespace, idx));
                 let now = rfc3339_micro(SystemClock::shared().unix_ms());
                 let patch = json!({ "spec": { "renewTime": now } });
                 send_json(&mut worker, "PATCH", &path, &patch).await?;
             }
+            round_start += RENEWAL_PERIOD;
         }
     }
 
