@@ -172,14 +172,13 @@ impl Session {
             Box::pin(machine::admit(&replica, &node, machine)).await?;
         }
         node_object::register(&writer, &hello, machine.as_deref()).await?;
-        let Some(registration) = replica.sessions.register(&node, outgoing.clone()) else {
-            let message = "this replica has reached its session limit. Try another replica.";
-            return Err(Status::resource_exhausted(message));
-        };
+        let period_ms = replica.heartbeat_period_ms();
+        let registration =
+            replica.sessions.register(&node, outgoing.clone(), welcome(&replica, period_ms))?;
         replica.record_heartbeat(&node);
         let mut session = Self {
             assigner: Assigner::new(writer.clone(), &hello),
-            period_ms: replica.heartbeat_period_ms(),
+            period_ms,
             replica,
             node,
             machine,
@@ -193,7 +192,6 @@ impl Session {
             node_status_rejected: false,
             writer,
         };
-        session.send_welcome()?;
         session.send_assignments()?;
         tracing::info!(node = %session.node, agent = hello.agent_version, "session opened");
         Ok((session, registration))
@@ -346,22 +344,6 @@ impl Session {
         self.send(Response::StatusAck(StatusAck { n_batches }))
     }
 
-    fn send_welcome(&mut self) -> Result<(), Status> {
-        let options = &self.replica.options;
-        let members = self.replica.peers.members().into_iter();
-        let welcome = Welcome {
-            heartbeat_period_ms: self.period_ms,
-            server_version: options.server_version.clone(),
-            cluster_id: self.replica.peers.lineage(),
-            server_endpoints: members.map(|member| member.api_endpoint).collect(),
-            cluster_cidr: options.cluster_cidr.to_string(),
-            service_cidr: options.service_cidr.to_string(),
-            cluster_dns: options.service_cidr.dns_ip().to_string(),
-            cluster_domain: options.cluster_domain.clone(),
-        };
-        self.send(Response::Welcome(welcome))
-    }
-
     /// Sends assignments until there are no more, or the window is full.
     fn send_assignments(&mut self) -> Result<(), Status> {
         for _ in 0..ASSIGNMENT_WINDOW {
@@ -401,6 +383,21 @@ impl Session {
             }
         }
         Ok(())
+    }
+}
+
+fn welcome(replica: &ReplicaState, heartbeat_period_ms: u32) -> Welcome {
+    let options = &replica.options;
+    let members = replica.peers.members().into_iter();
+    Welcome {
+        heartbeat_period_ms,
+        server_version: options.server_version.clone(),
+        cluster_id: replica.peers.lineage(),
+        server_endpoints: members.map(|member| member.api_endpoint).collect(),
+        cluster_cidr: options.cluster_cidr.to_string(),
+        service_cidr: options.service_cidr.to_string(),
+        cluster_dns: options.service_cidr.dns_ip().to_string(),
+        cluster_domain: options.cluster_domain.clone(),
     }
 }
 
