@@ -233,10 +233,6 @@ impl LogStore {
         self.shared.memory.lock().tail.reaches_back_to(index)
     }
 
-    pub fn id_at(&self, index: u64) -> Result<Option<LogId>, Error> {
-        Ok(self.entries(index..index + 1, usize::MAX)?.first().map(|entry| entry.id))
-    }
-
     /// Waits until all previous requests are durable, then closes the files. The callbacks of later
     /// requests are never called.
     pub fn close(&self) {

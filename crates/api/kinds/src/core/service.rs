@@ -18,7 +18,7 @@ use kontiki_apimachinery::names;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use serde_json::Value;
 
-pub use self::strategy::{other_family, set_cluster_ip};
+pub use self::strategy::other_family;
 use crate::pod_spec::print;
 use crate::validation::invalid_row;
 

@@ -57,7 +57,6 @@ fn entries_are_readable_at_once_and_after_a_restart() {
     let mut all = entries(1, 0..5);
     all.extend(entries(3, 5..8));
     assert_eq!(log.entries(0..100, usize::MAX).unwrap(), all);
-    assert_eq!(log.id_at(4).unwrap(), id(1, 4));
     log.append(entries(4, 8..9), Box::new(|| {}));
     assert!(log.is_in_memory(8) && !log.is_in_memory(7));
     assert_eq!(

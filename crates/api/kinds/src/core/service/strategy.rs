@@ -103,13 +103,6 @@ fn release_secondary_family(new: &mut Value, old: &Value) {
     }
 }
 
-/// Sets the allocated cluster IP.
-pub fn set_cluster_ip(service: &mut Value, address: &str) {
-    let spec = ensure_object(object_mut(service), "spec");
-    spec.insert("clusterIP".to_owned(), address.into());
-    spec.insert("clusterIPs".to_owned(), json!([address]));
-}
-
 fn default_ip_families(service: &mut Value) {
     if !needs_cluster_ip(service) {
         return;
@@ -328,7 +321,8 @@ mod tests {
         let port = json!([{"name": "a", "port": 80}]);
         let mut old = service(json!({"type": "NodePort", "ports": port}));
         KIND.prepare_create(&mut old);
-        set_cluster_ip(&mut old, "10.96.0.9");
+        old["spec"]["clusterIP"] = json!("10.96.0.9");
+        old["spec"]["clusterIPs"] = json!(["10.96.0.9"]);
         old["spec"]["ports"][0]["nodePort"] = json!(30001);
         let mut new = service(json!({"type": "NodePort", "ports": port}));
         KIND.prepare_update(&mut new, &old);
