@@ -160,8 +160,8 @@ def webhooks(cluster: Cluster) -> list[Outage]:
 
 def deletions(cluster: Cluster) -> list[Outage]:
     def block_namespace() -> None:
-        cluster.apply("stuck", {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a", "finalizers": ["example.com/cleanup"]}})
-        cluster.sh("kubectl delete namespace stuck --wait=false")
+        cluster.apply("terminating", {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a", "finalizers": ["example.com/cleanup"]}})
+        cluster.sh("kubectl delete namespace terminating --wait=false")
 
     def block_definition() -> None:
         define(cluster, "widgets", definition("widgets", "Widget", ["v1"]), finalizers=["example.com/cleanup"])
@@ -183,8 +183,8 @@ def deletions(cluster: Cluster) -> list[Outage]:
 
     return [
         Outage(
-            "a namespace stays Terminating", "DeletionStuck", "namespace/stuck", "example.com/cleanup",
-            block_namespace, lambda: remove_finalizers("configmaps/a -n stuck"),
+            "a namespace stays Terminating", "DeletionStuck", "namespace/terminating", "example.com/cleanup",
+            block_namespace, lambda: remove_finalizers("configmaps/a -n terminating"),
         ),
         Outage(
             "a definition stays Terminating", "DeletionStuck", "customresourcedefinition/widgets.example.com", "widgets.example.com/a",
