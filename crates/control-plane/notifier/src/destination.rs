@@ -131,6 +131,10 @@ impl Destination {
         Ok(Self { name: format!("{kind}-{position}"), key, protocol })
     }
 
+    pub fn is_discord_or_teams(&self) -> bool {
+        matches!(self.protocol, Protocol::Http(Format::Discord | Format::Teams, _))
+    }
+
     /// Whether unresolved findings must be sent again periodically. Alertmanager forgets an alert
     /// that is not repeated.
     pub(crate) fn needs_repeats(&self) -> bool {
