@@ -21,6 +21,10 @@ class Cluster:
         self.folder = Path(folder)
         self.init_pids = init_pids
 
+    def path(self, machine: str, path: str) -> Path:
+        """Translates a path on a machine into a path that this process can open."""
+        return Path(f"/proc/{self.init_pids[machine]}/root{path}")
+
     def as_root(self, machine: str, script: str, check: bool = True) -> str:
         return run("nsenter", "--target", self.init_pids[machine], "--all", "bash", "-ec", script, check=check, timeout_s=LONG_TIMEOUT_S)
 
