@@ -1,4 +1,4 @@
-"""Servers with disks that fill up and lose unsynced writes, clocks that jump, and services that are restarted."""
+"""Servers with disks that fail, fill up and lose unsynced writes, clocks that jump, and services that are restarted."""
 
 import struct
 import threading
@@ -7,9 +7,10 @@ from collections import defaultdict
 from contextlib import contextmanager
 
 from testbed.cluster import NET, SERVERS
-from testbed.disks import ServersWithDisks
+from testbed.disks import MOUNT, ServersWithDisks
 
 SERVICES = ["server", "agent"]
+REPLICA_DIR = "/var/lib/kontiki/server"
 
 
 class Hardware(ServersWithDisks):
@@ -54,6 +55,29 @@ class Hardware(ServersWithDisks):
         self.as_root(machine, "! fallocate --length 16G /var/lib/filler")
         yield
         self.as_root(machine, "rm /var/lib/filler")
+
+    @contextmanager
+    def sick_disk(self, machine, fault):
+        """`fault` is a function of `testbed.disks`. The machine keeps running until a reboot repairs its disk."""
+        with self.downtime[machine]:
+            fault(self.path(machine, MOUNT), self.disk(machine))
+            yield
+            with self.switched_off(machine):
+                pass
+
+    @contextmanager
+    def replica_put_back(self, machine):
+        """On exit, the replica gets the files that it had on entry."""
+        self.while_replica_is_stopped(machine, f"cp -a {REPLICA_DIR} {MOUNT}/older")
+        yield
+        self.while_replica_is_stopped(machine, f"rm -r {REPLICA_DIR}; mv {MOUNT}/older {REPLICA_DIR}")
+
+    def while_replica_is_stopped(self, machine, script):
+        with self.downtime[machine]:
+            self.systemctl(machine, "stop", "server")
+            self.as_root(machine, script)
+            self.systemctl(machine, "restart", "server")
+        self.wait_until_whole()
 
     def now(self):
         return time.time() + self.offset_s

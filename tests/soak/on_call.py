@@ -22,16 +22,16 @@ class OnCall:
         latest = {it["id"]: it for it in self.inbox.messages[:] if it["time"] <= at}
         return [it for it in latest.values() if it["status"] == "firing"]
 
-    def wait_for_alarm(self, machine, reasons, by_heartbeat=True):
-        """Returns the message about the machine, or True if the heartbeats have stopped, after which people look at all machines."""
+    def wait_for_alarm(self, subject, reasons, by_heartbeat=True):
+        """Returns the message that names the subject, or True if the heartbeats have stopped, after which people look at all machines."""
 
         def alarm():
             for message in self.open_messages(time.monotonic()):
-                if message["finding"]["reason"] in reasons and machine in message["text"]:
+                if message["finding"]["reason"] in reasons and subject in message["text"]:
                     return message
             return by_heartbeat and time.monotonic() > self.inbox.heartbeats[-1] + HEARTBEAT_GRACE_S
 
-        return until(f"the fault of {machine} is reported", alarm, 600)
+        return until(f"the fault of {subject} is reported", alarm, 600)
 
     def retire(self, machine):
         message = self.wait_for_alarm(machine, ["NodeNotReady"], by_heartbeat=False)
@@ -43,6 +43,12 @@ class OnCall:
             return code == "0"
 
         until(f"`{command}` succeeds", has_succeeded)
+
+    def restore_namespace(self, name):
+        message = self.wait_for_alarm(name, ["NamespaceDeleted"], by_heartbeat=False)
+        for command in re.findall("`(kontiki [^`]*)`", message["finding"]["remedy"]["text"]):
+            print(f"  running `{command}`")
+            self.cluster.sh(command)
 
     def run_remedies(self):
         unread = self.inbox.messages[self.n_read :]

@@ -6,19 +6,23 @@ from events import LONG_LIVED
 
 MIN_SAMPLES = 12
 MAX_GROWTH = 1.2
+FIND_PROCESSES = "pids=$(ps -e -o pid,args | awk '$3 ~ /^(%s)$/ { print $1 }'); [ -n \"$pids\" ]"
+ALL_PROCESSES = FIND_PROCESSES % "server|agent|traffic"
+MEMORY = "for pid in $pids; do cat /proc/$pid/status; done | awk '/^RssAnon/ { kib += $2 } END { print int(kib / 1024) }'"
 # Each has its command, and the growth that a change of the leader or of the pods' nodes can explain.
 MEASURES = {
-    "MiB of memory": ("for pid in $pids; do cat /proc/$pid/status; done | awk '/^RssAnon/ { kib += $2 } END { print int(kib / 1024) }'", 16),
+    "MiB in the replica": (f"{FIND_PROCESSES % 'server'}; {MEMORY}", 8),
+    "MiB in the agent": (f"{FIND_PROCESSES % 'agent'}; {MEMORY}", 3),
+    "MiB in the traffic process": (f"{FIND_PROCESSES % 'traffic'}; {MEMORY}", 2),
     # RocksDB also keeps up to 16 files of the state open before it merges them.
-    "descriptors": ("for pid in $pids; do ls /proc/$pid/fd; done | wc -l", 16),
+    "descriptors": (f"{ALL_PROCESSES}; for pid in $pids; do ls /proc/$pid/fd; done | wc -l", 16),
     "MiB on disk": ("du -sxm --exclude local-volumes /var/lib/kontiki | cut -f 1", 64),
     "MiB of backups": ("du -sm /mnt/backups | cut -f 1", 16),
 }
-FIND_PROCESSES = "pids=$(ps -e -o pid,args | awk '$3 ~ /^(server|agent|traffic)$/ { print $1 }'); [ $(wc -l <<<\"$pids\") -ge 3 ]"
 
 
 def sample(cluster):
-    return {name: int(cluster.as_root(LONG_LIVED, f"{FIND_PROCESSES}; {command}")) for name, (command, _) in MEASURES.items()}
+    return {name: int(cluster.as_root(LONG_LIVED, command)) for name, (command, _) in MEASURES.items()}
 
 
 def check_level(samples):
