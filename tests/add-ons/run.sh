@@ -5,17 +5,12 @@ set -euo pipefail
 . "$(dirname "$0")/../../scripts/lib/env.sh"
 # shellcheck source=scripts/lib/engine.sh
 . "$ROOT/scripts/lib/engine.sh"
+# shellcheck source=scripts/lib/registry-caches.sh
+. "$ROOT/scripts/lib/registry-caches.sh"
 cd "$ROOT"
 
 work=$1
-
-# Gives each cache a port in this network, and lists the registries with their ports in $work/mirrors.
-port=5000
-for socket in "$work"/caches/*.sock; do
-    port=$((port + 1))
-    socat -b 131072 "TCP-LISTEN:$port,fork,reuseaddr" "UNIX-CONNECT:$socket" 2>>"$work/socat.log" &
-    echo "$(basename "$socket" .sock) $port" >>"$work/mirrors"
-done
+forward_to_caches
 
 # Nothing listens at this address of scripts/isolate, so queries for outside names fail at once. If a name server did not
 # answer at all, Argo CD's liveness probe would time out, because gRPC looks for a TXT record.

@@ -1,19 +1,18 @@
 """Installs the cluster and runs its rounds. scripts/checks/soak describes the arguments."""
 
 import argparse
-import os
-import sys
 import threading
 import time
-import traceback
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from functools import partial
 
 import usage
+from colleague import add_colleague
 from events import COMMANDS, Events, schedule
 from hardware import Hardware
+from installation import end_on_failure, install
 from on_call import OnCall
-from shop import ADDRESS, Shop
+from shop import Shop
 from testbed.cluster import NET, SERVERS
 from testbed.commands import CommandTimeout
 from testbed.inbox import Inbox
@@ -22,12 +21,6 @@ from testbed.waiting import until
 DAYS_PER_ROUND = 10
 # kubectl keeps the real time, and certificates are backdated by a year.
 MAX_ROUNDS = 36
-
-
-def install(cluster, inbox):
-    cluster.install_machines(f"backup.interval=1m backup.keep=4 event-ttl=30m address-pool={ADDRESS} certificate-issuer=local")
-    cluster.sh(f"kontiki config set notify.to={inbox.url} notify.heartbeat={inbox.url} access-log=true")
-    cluster.sh(f"kontiki config set 'registry-mirrors=docker.io http://{NET}.1:5000'; sudo sh -e {cluster.folder}/use-engine.sh")
 
 
 def repeat(work):
@@ -58,6 +51,7 @@ def soak(cluster, rounds):
     inbox = Inbox(f"{NET}.1")
     install(cluster, inbox)
     shop, on_call, samples = Shop(cluster), OnCall(cluster, inbox), []
+    add_colleague(cluster)
     for work in [cluster.restart_failed_services, on_call.run_remedies]:
         threading.Thread(target=repeat, args=[work], daemon=True).start()
     until("the first heartbeat arrives", lambda: inbox.heartbeats)
@@ -87,17 +81,6 @@ def soak(cluster, rounds):
     print(f"{len(rounds)} rounds have passed, with {len(shop.visits)} rows and {len(inbox.messages)} messages")
 
 
-def fail(cluster, error):
-    """Ends the run from any thread, without waiting for the others."""
-    try:
-        traceback.print_exception(error)
-        state = "kubectl get nodes,pods,events -n shop -o wide; kubectl describe pv; kontiki volume list; kontiki doctor"
-        print(cluster.sh(f"set +e; {state}", check=False))
-        cluster.print_server_logs(30)
-    finally:
-        os._exit(1)
-
-
 def main():
     parser = argparse.ArgumentParser()
     parser.add_argument("--folder", required=True)
@@ -106,8 +89,7 @@ def main():
     parser.add_argument("lines", nargs="*")
     args = parser.parse_args()
     cluster = Hardware(args.folder)
-    threading.excepthook = lambda it: fail(cluster, it.exc_value)
-    sys.excepthook = lambda _, error, __: fail(cluster, error)
+    end_on_failure(cluster)
     soak(cluster, args.lines or schedule(args.seed, args.rounds))
 
 

@@ -31,6 +31,7 @@ class Shop:
     def __init__(self, cluster):
         self.cluster, self.versions = cluster, itertools.count(1)
         self.visits, self.lost, self.promotions = [], set(), set()
+        self.errors = []
         cluster.sh("kubectl create namespace shop; kubectl config set-context --current --namespace shop")
         steps = [it.commands for it in read_steps(Path("docs/start/deploy.md")) if it.section == "Create the project"]
         cluster.sh("".join(steps) + f"sed -i 's/^  data:$/  data: {STANDBY}/' compose.yaml")
@@ -47,25 +48,33 @@ class Shop:
             try:
                 connection.sock = tls.wrap_socket(socket.create_connection((ADDRESS, 443), 5), server_hostname=HOST)
                 connection.request("GET", "/")
-                if page := re.fullmatch(rb"version (\d+), visit (\d+)\n", connection.getresponse().read()):
+                body = connection.getresponse().read()
+                if page := re.fullmatch(rb"version (\d+), visit (\d+)\n", body):
                     self.visits.append(Visit(time.monotonic(), int(page[1]), int(page[2])))
-            except (OSError, http.client.HTTPException):
-                continue
+                else:
+                    self.errors.append(f"{time.strftime('%T')} {body!r}")
+            except (OSError, http.client.HTTPException) as error:
+                self.errors.append(f"{time.strftime('%T')} {error!r}")
             finally:
                 connection.close()
 
-    def deploy(self):
+    def deploy(self, enter_project="cd shop"):
         version = next(self.versions)
-        self.cluster.sh(f"cd shop; sed -i 's/^VERSION = .*/VERSION = {version}/' app.py; kontiki compose up --build --rollback-on-failure")
-        until("the new version answers", lambda: self.visits and self.visits[-1].version == version)
+        edit = f"sed -i 's/^VERSION = .*/VERSION = {version}/' app.py"
+        self.cluster.sh(f"{enter_project}; {edit}; kontiki compose up --build --rollback-on-failure")
+        # Another person's release may follow at once.
+        until("the new version has answered", lambda: any(it.version == version for it in self.visits[:]))
 
     def copies(self, claim=CLAIM):
         listed = json.loads(self.cluster.sh("kontiki volume list --json", check=False) or "{}")
         return [it for it in listed.get("directories", []) if it["claim"] == claim]
 
-    def wait_until_healthy(self):
+    def wait_until_running(self):
         start = time.monotonic()
         until("the site answers", lambda: self.visits[-1].time > start)
+
+    def wait_until_healthy(self):
+        self.wait_until_running()
         # A failed standby is replaced after five minutes.
         until("the standby is recent", lambda: any(it["status"] == "Standby" and it.get("ageSeconds", 99) < 45 for it in self.copies()), 600)
 
