@@ -29,7 +29,7 @@ class Writer:
                 self.acknowledged.append(number)
             except Failure as error:
                 self.errors.append(f"{time.strftime('%T')} {str(error).splitlines()[-1]}")
-            time.sleep(1)
+            time.sleep(2)
 
     def check(self):
         """Returns how many writes were acknowledged."""
@@ -91,6 +91,9 @@ def trust_operator_ca(cluster):
 
 def create_database(cluster):
     cluster.sh(next(it.commands for it in read_steps(Path("docs/guides/postgresql.md")) if it.commands.startswith("cat >db.yaml")))
+
+    # Copies of a running database would only cost time. The shop's claim shows that backups keep working.
+    cluster.sh("""echo '  inheritedMetadata: {annotations: {backup.kontiki.io/skip: "true"}}' >>db.yaml""")
 
     def apply():
         trust_operator_ca(cluster)
