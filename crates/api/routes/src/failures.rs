@@ -12,11 +12,26 @@ pub const PATH: &str = "/sites/failures";
 pub const PROBE_QUERY: &str = "probe=true";
 /// The maximum number of failures in one response.
 pub const MAX_FAILURES: usize = 2000;
+/// The maximum number of successes in one response. The most recent ones are reported.
+pub const MAX_SUCCESSES: usize = 256;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Failures {
     pub failures: Vec<Failure>,
+    pub successes: Vec<Success>,
+}
+
+/// The last request for a rule that has succeeded on one node. It shows that the failure on another
+/// node is over, if that node no longer gets the site's visitors.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Success {
+    pub kind: String,
+    pub namespace: String,
+    pub name: String,
+    pub sites: Vec<String>,
+    pub age_s: u64,
 }
 
 /// How far the failing requests get.

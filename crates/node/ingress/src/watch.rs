@@ -10,7 +10,7 @@ mod tally;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use kontiki_routes::failures::{Failure, Failures, MAX_FAILURES};
+use kontiki_routes::failures::{Failure, Failures, MAX_FAILURES, MAX_SUCCESSES, Success};
 use kontiki_routes::{Rule, Source};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -54,6 +54,21 @@ impl Watch {
             tally.is_failing() || Arc::strong_count(tally) > 1
         });
     }
+
+    fn successes(&self, now: Instant) -> Vec<Success> {
+        let tallies = self.tallies.lock();
+        let with_age = tallies.iter().filter_map(|(key, it)| Some((it.success_age(now)?, key)));
+        let mut recent = Vec::from_iter(with_age);
+        recent.sort_unstable_by_key(|(age, _)| *age);
+        recent.truncate(MAX_SUCCESSES);
+        Vec::from_iter(recent.into_iter().map(|(age, key)| Success {
+            kind: key.source.kind.clone(),
+            namespace: key.source.namespace.clone(),
+            name: key.source.name.clone(),
+            sites: key.sites.clone(),
+            age_s: age.as_secs(),
+        }))
+    }
 }
 
 impl Proxy {
@@ -92,6 +107,6 @@ impl Proxy {
             }
         }
         probes.remove_unused(now);
-        Failures { failures }
+        Failures { failures, successes: self.0.watch.successes(now) }
     }
 }

@@ -15,7 +15,7 @@ use kontiki_findings::{Cause, ObjectRef};
 use kontiki_health::facts::{Sites, connected_agents, has_sites};
 use kontiki_node_client::{Error, NodeClient};
 use kontiki_routes::NODE_LABEL;
-use kontiki_routes::failures::{Failures, MAX_FAILURES, PATH, PROBE_QUERY};
+use kontiki_routes::failures::{Failures, MAX_FAILURES, MAX_SUCCESSES, PATH, PROBE_QUERY};
 use kontiki_state::Snapshot;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
@@ -85,6 +85,11 @@ impl SiteSource {
             }
             for failure in received.failures.failures.iter().take(MAX_FAILURES) {
                 sites.add(node, received.unix_ms, failure);
+            }
+        }
+        for received in answers.values().flatten() {
+            for success in received.failures.successes.iter().take(MAX_SUCCESSES) {
+                sites.remove_disproved(received.unix_ms, success);
             }
         }
         if answers.values().all(Result::is_err)

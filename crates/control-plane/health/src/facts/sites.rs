@@ -6,9 +6,13 @@ use std::sync::Arc;
 
 use kontiki_base::resources::INGRESSES;
 use kontiki_findings::{Cause, ObjectRef};
-use kontiki_routes::failures::Failure;
+use kontiki_routes::failures::{Failure, Stage, Success};
 use kontiki_routes::gateway::RouteKind;
 use kontiki_state::Snapshot;
+
+/// A failure is over if its node has had no request for this long, and if a request has succeeded
+/// on another node at least this much later.
+const MIN_IDLE_S: u64 = 30;
 
 #[derive(Debug, Clone, Default)]
 pub struct Sites {
@@ -34,20 +38,50 @@ impl Sites {
     /// Adds a failure that a node has reported at `received_ms`. A failure of a kind of object that
     /// this release does not know is left out.
     pub fn add(&mut self, node: &Arc<str>, received_ms: u64, failure: &Failure) {
-        let mut routes = RouteKind::ALL.into_iter();
-        let resource = match failure.kind.as_str() {
-            "Ingress" => Some(INGRESSES),
-            kind => routes.find(|it| it.name() == kind).map(|it| it.resource()),
-        };
-        let Some(resource) = resource else {
+        let Failure { kind, namespace, name, age_s, .. } = failure;
+        let Some(object) = object_ref(kind, namespace, name) else {
             return;
         };
-        let Failure { kind, namespace, name, age_s, .. } = failure;
-        let object = ObjectRef::new(resource.as_str(), kind, namespace, name);
         let since_ms = received_ms.saturating_sub(age_s.saturating_mul(1000));
         let seen = SiteFailure { node: node.clone(), since_ms, failure: failure.clone() };
         self.failures.entry(object).or_default().push(seen);
     }
+
+    /// Removes the failures that a later success on another node has disproved. Without this, a
+    /// node whose address has moved away during an outage would keep reporting its last errors.
+    /// Call it after all failures are added.
+    pub fn remove_disproved(&mut self, received_ms: u64, success: &Success) {
+        let Success { kind, namespace, name, sites, age_s } = success;
+        let Some(object) = object_ref(kind, namespace, name) else {
+            return;
+        };
+        let succeeded_ms = received_ms.saturating_sub(age_s.saturating_mul(1000));
+        if let Some(failures) = self.failures.get_mut(&object) {
+            failures.retain(|it| it.failure.sites != *sites || !it.has_ended_by(succeeded_ms));
+            if failures.is_empty() {
+                self.failures.remove(&object);
+            }
+        }
+    }
+}
+
+impl SiteFailure {
+    /// A failure to connect can be particular to its node, and that node's probes notice its end.
+    fn has_ended_by(&self, succeeded_ms: u64) -> bool {
+        let Failure { stage, age_s, span_s, .. } = self.failure;
+        let idle_after_s = span_s.saturating_add(MIN_IDLE_S);
+        stage == Stage::Response
+            && age_s >= idle_after_s
+            && succeeded_ms >= self.since_ms.saturating_add(idle_after_s.saturating_mul(1000))
+    }
+}
+
+fn object_ref(kind: &str, namespace: &str, name: &str) -> Option<ObjectRef> {
+    let resource = match kind {
+        "Ingress" => INGRESSES,
+        kind => RouteKind::ALL.into_iter().find(|it| it.name() == kind)?.resource(),
+    };
+    Some(ObjectRef::new(resource.as_str(), kind, namespace, name))
 }
 
 /// Whether the cluster has an Ingress or a route. Otherwise the proxies need not be asked.

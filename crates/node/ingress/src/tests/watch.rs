@@ -42,6 +42,21 @@ async fn failed_request_is_reported_until_a_probe_connects() {
 }
 
 #[tokio::test]
+async fn site_with_a_successful_request_is_reported_as_working() {
+    let services = vec![("good", vec![pod().await], false), ("idle", vec![pod().await], false)];
+    let (proxy, address, _) = proxy(services).await;
+    assert_eq!(send(address, request("GET", "good.io", "/"), "").await.0, 200);
+    let polling = async {
+        while proxy.failures(false).successes.is_empty() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), polling).await.unwrap();
+    let [success] = &proxy.failures(false).successes[..] else { panic!("expected one site") };
+    assert_eq!((success.name.as_str(), &success.sites[..]), ("good", &["good.io".to_owned()][..]));
+}
+
+#[tokio::test]
 async fn probes_find_a_site_without_visitors_unless_one_of_its_pods_answers() {
     let (_socket, closed) = closed_port();
     let services = vec![

@@ -5,7 +5,7 @@
 //! therefore never gives a lasting episode. A URL that also succeeds is not a bad one, so it
 //! counts like several paths. Some APIs have only one URL.
 //!
-//! Outside of an episode, a successful request only reads two flags.
+//! Outside of an episode, a successful request only reads three flags.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -102,6 +102,9 @@ impl FailedRequest {
 #[derive(Default)]
 pub struct Tally {
     has_worked: AtomicBool,
+    /// Whether a request has succeeded since the last call of `settle`, which notes the time.
+    has_new_success: AtomicBool,
+    succeeded_at: Mutex<Option<Instant>>,
     /// Whether `episode` is set.
     is_failing: AtomicBool,
     /// The requests that have succeeded since the last failure of the episode.
@@ -163,6 +166,16 @@ impl Tally {
         if !self.has_worked() {
             self.has_worked.store(true, Ordering::Relaxed);
         }
+        if !self.has_new_success.load(Ordering::Relaxed) {
+            self.has_new_success.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// The time since the last successful request. Returns `None` if the site fails here, or if
+    /// that request is older than any idle episode on another node can be.
+    pub fn success_age(&self, now: Instant) -> Option<Duration> {
+        let age = now.duration_since((*self.succeeded_at.lock())?);
+        (!self.is_failing() && age < MAX_IDLE).then_some(age)
     }
 
     pub fn fail(&self, request: FailedRequest) {
@@ -201,6 +214,9 @@ impl Tally {
     /// Judges the current interval if it is complete. `is_listed` tells whether a pod is still an
     /// endpoint.
     pub fn settle(&self, now: Instant, is_listed: impl Fn(SocketAddr) -> bool) {
+        if self.has_new_success.swap(false, Ordering::Relaxed) {
+            *self.succeeded_at.lock() = Some(now);
+        }
         self.end_if(|episode| {
             if now < episode.interval.started + INTERVAL {
                 return false;
@@ -312,6 +328,20 @@ mod tests {
             assert_eq!(age_s(&tally), 120);
             assert!(tally.failure(Instant::now()).unwrap().is_partial);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn success_is_only_reported_while_it_is_recent_and_the_site_works() {
+        let tally = Tally::default();
+        let success_age_s = || tally.success_age(Instant::now()).map(|it| it.as_secs());
+        assert_eq!(success_age_s(), None);
+        visit(&tally, 1, &[], 1).await;
+        visit(&tally, 20, &[], 0).await;
+        assert_eq!(success_age_s(), Some(20));
+        advance(MAX_IDLE).await;
+        assert_eq!(success_age_s(), None);
+        visit(&tally, 20, &["/"], 1).await;
+        assert_eq!(success_age_s(), None);
     }
 
     #[tokio::test(start_paused = true)]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kontiki_findings::{Cause, ObjectRef, Severity};
-use kontiki_routes::failures::{Failure, Stage};
+use kontiki_routes::failures::{Failure, Stage, Success};
 
 use super::routes::{deployment, pod, site, slice, web};
 use super::*;
@@ -55,6 +55,24 @@ fn earlier(check: Check, object: ObjectRef) -> Finding {
 fn slow_workload() -> Finding {
     let object = ObjectRef::new("deployments.apps", "Deployment", "shop", "app");
     earlier(Check::WORKLOADS, object).with_hold(Duration::from_mins(10))
+}
+
+#[test]
+fn errors_of_a_node_without_visitors_end_with_a_later_success_elsewhere() {
+    let is_down = |stage, idle_s: u64, host: &str, success_age_s| {
+        let failure = Failure { age_s: 50 + idle_s, is_broad: true, ..failure(stage, 3) };
+        let mut sites = seen(&["a"], &failure);
+        let Failure { kind, namespace, name, .. } = failure;
+        let success =
+            Success { kind, namespace, name, sites: vec![host.into()], age_s: success_age_s };
+        sites.remove_disproved(NOW_MS, &success);
+        with_ready_pod(sites).is_some()
+    };
+    assert!(!is_down(Stage::Response, 60, "shop.test", 0));
+    assert!(is_down(Stage::Response, 5, "shop.test", 0), "the node's visitors still get errors");
+    assert!(is_down(Stage::Response, 60, "shop.test", 70), "the success was earlier");
+    assert!(is_down(Stage::Response, 60, "blog.test", 0), "another site works");
+    assert!(is_down(Stage::Connection, 60, "shop.test", 0), "the node cannot reach the pods");
 }
 
 #[test]
