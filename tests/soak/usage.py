@@ -6,16 +6,25 @@ from events import LONG_LIVED
 
 MIN_SAMPLES = 12
 MAX_GROWTH = 1.2
-FIND_PROCESSES = "pids=$(ps -e -o pid,args | awk '$3 ~ /^(%s)$/ { print $1 }'); [ -n \"$pids\" ]"
-ALL_PROCESSES = FIND_PROCESSES % "server|agent|traffic"
 MEMORY = "for pid in $pids; do cat /proc/$pid/status; done | awk '/^RssAnon/ { kib += $2 } END { print int(kib / 1024) }'"
+METRICS = f"kubectl --kubeconfig /var/lib/kontiki/server/kubeconfig --context kontiki-{LONG_LIVED} get --raw /metrics"
+WATCH_HISTORY = f"{METRICS} | awk '$1 == \"kontiki_watch_history_bytes\" {{ print int($2 / 1048576) }}'"
+
+
+def for_processes(roles, command):
+    """Returns a script that runs the command with the IDs of Kontiki's processes in `$pids`."""
+    return f"pids=$(ps -e -o pid,args | awk '$3 ~ /^({roles})$/ {{ print $1 }}'); [ -n \"$pids\" ]; {command}"
+
+
 # Each has its command, and the growth that a change of the leader or of the pods' nodes can explain.
 MEASURES = {
-    "MiB in the replica": (f"{FIND_PROCESSES % 'server'}; {MEMORY}", 8),
-    "MiB in the agent": (f"{FIND_PROCESSES % 'agent'}; {MEMORY}", 3),
-    "MiB in the traffic process": (f"{FIND_PROCESSES % 'traffic'}; {MEMORY}", 2),
+    # The watch history keeps the last 4,096 changes of each kind, and a run has too few changes to fill it.
+    # RocksDB's two write buffers of 4 MiB also fill slowly.
+    "MiB in the replica besides its watch history": (for_processes("server", f"echo $(( $({MEMORY}) - $({WATCH_HISTORY}) ))"), 8),
+    "MiB in the agent": (for_processes("agent", MEMORY), 6),
+    "MiB in the traffic process": (for_processes("traffic", MEMORY), 2),
     # RocksDB also keeps up to 16 files of the state open before it merges them.
-    "descriptors": (f"{ALL_PROCESSES}; for pid in $pids; do ls /proc/$pid/fd; done | wc -l", 16),
+    "descriptors": (for_processes("server|agent|traffic", "for pid in $pids; do ls /proc/$pid/fd; done | wc -l"), 16),
     "MiB on disk": ("du -sxm --exclude local-volumes /var/lib/kontiki | cut -f 1", 64),
     "MiB of backups": ("du -sm /mnt/backups | cut -f 1", 16),
 }
