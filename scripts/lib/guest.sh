@@ -3,37 +3,12 @@
 set -euo pipefail
 
 export KUBECONFIG=/var/lib/kontiki/server/kubeconfig DEBIAN_FRONTEND=noninteractive
-# An emulated processor is ten to twenty times slower than the real one.
-WAIT_SECONDS=600
 IMAGE=busybox:guest
 NODE_1=10.0.2.15
 NODE_2=10.0.2.20
 
-fail() {
-    echo "FAILED: $*" >&2
-    kubectl get nodes,pods -o wide >&2 || true
-    exit 1
-}
-
-# expect WHAT PATTERN COMMAND...: the output of a command must match a glob.
-expect() {
-    local what=$1 pattern=$2 output
-    output=$("${@:3}" 2>&1) || true
-    # shellcheck disable=SC2053 # The pattern is a glob.
-    [[ $output = $pattern ]] || fail "$what: expected '$pattern', got '$output'"
-    echo "ok: $what"
-}
-
-# await WHAT PATTERN COMMAND...: repeats a command until its output matches a glob.
-await() {
-    local what=$1 pattern=$2 deadline=$((SECONDS + WAIT_SECONDS)) output
-    # shellcheck disable=SC2053 # The pattern is a glob.
-    until output=$("${@:3}" 2>&1) && [[ $output = $pattern ]]; do
-        [ "$SECONDS" -lt "$deadline" ] || fail "$what: expected '$pattern' within $WAIT_SECONDS s, got '$output'"
-        sleep 3
-    done
-    echo "ok: $what"
-}
+# shellcheck source=scripts/lib/guest-assertions.sh
+. "$(dirname "$0")/guest-assertions.sh"
 
 # api PATH [CURL_OPTION...]: kubectl takes seconds to start on an emulated processor, so the checks share one `kubectl proxy`.
 api() {
