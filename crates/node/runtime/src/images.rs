@@ -21,9 +21,9 @@ use crate::Archive;
 
 /// Reference of the pause image. Nodes only load an image that they do not have, so each change of
 /// the program takes a new tag.
-pub const PAUSE_IMAGE: &str = "kontiki/pause:2";
+pub const PAUSE_IMAGE: &str = "kontiki/pause:3";
 /// The references of earlier versions, which may still be on nodes that were upgraded.
-pub const OLD_PAUSE_IMAGES: &[&str] = &["kontiki/pause:1"];
+pub const OLD_PAUSE_IMAGES: &[&str] = &["kontiki/pause:1", "kontiki/pause:2"];
 /// Repository of the sample server's images, tagged `v1`, `v2`, ...
 pub const SAMPLE_REPOSITORY: &str = "kontiki-sample";
 
@@ -131,6 +131,27 @@ mod tests {
         pause.kill().unwrap();
         pause.wait().unwrap();
         assert!(has_begun);
+    }
+
+    /// Process 1 does not get a signal for which it has no handler.
+    #[test]
+    fn the_pause_program_handles_sigterm() {
+        let program = concat!(env!("OUT_DIR"), "/pause");
+        let mut pause = std::process::Command::new(program).spawn().unwrap();
+        let path = format!("/proc/{}/status", pause.id());
+        let has_handler = (0..500).any(|_| {
+            std::thread::sleep(std::time::Duration::from_millis(10));
+            let status = std::fs::read_to_string(&path).unwrap();
+            let mask = status.lines().find_map(|it| it.strip_prefix("SigCgt:"));
+            let mask = u64::from_str_radix(mask.unwrap().trim(), 16).unwrap();
+            // Signals count from 1, and SIGTERM is number 15.
+            mask & (1 << 14) != 0
+        });
+        let pid = nix::unistd::Pid::from_raw(pause.id().cast_signed());
+        nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM).unwrap();
+        let status = pause.wait().unwrap();
+        assert!(has_handler);
+        assert_eq!(status.code(), Some(0));
     }
 
     #[test]

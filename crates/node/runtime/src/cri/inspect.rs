@@ -17,7 +17,7 @@ use crate::{Container, ContainerResources, ContainerState, ContainerUser, Error,
 
 /// The exit code of a process whose end containerd has not seen.
 const UNKNOWN_EXIT_CODE: i32 = 255;
-/// The exit code of the pause process, which only SIGKILL ends.
+/// The exit code of the pause process, which containerd ends with SIGKILL.
 const KILLED: i32 = 137;
 /// The reason of a container that failed to start.
 const START_ERROR: &str = "StartError";
