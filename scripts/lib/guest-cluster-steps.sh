@@ -244,10 +244,11 @@ reboot_cleanly() {
     began=$(on "$guest" date +%s)
     with_guest "$guest" reboot_guest
     on "$guest" journalctl --boot -1 --since "@$began" --output cat _PID=1 >"$journal"
-    expect "systemd has unmounted the copy" '?*' grep '^Unmounted .*/\.btrfs/' "$journal"
+    expect "systemd has unmounted the copy" 'Unmounted *' grep '^Unmounted .*/\.btrfs/' "$journal"
     expect "no unit has timed out or failed to unmount" '' grep -e 'timed out' -e 'Failed unmounting' "$journal"
-    expect "the shutdown has released all devices" '?*' \
-        grep 'All filesystems, swaps, loop devices.* detached' <(tail --lines "+$lines" "$console")
+    expect "the shutdown has released all devices" '*All filesystems, swaps, loop devices* detached*' \
+        grep --text systemd-shutdown <(tail --lines "+$lines" "$console")
+    expect "no process has ignored the last SIGTERM" '' grep --text 'Waiting for process' <(tail --lines "+$lines" "$console")
 }
 
 step_reboot() {
