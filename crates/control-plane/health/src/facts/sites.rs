@@ -42,7 +42,7 @@ impl Sites {
         let Some(object) = object_ref(kind, namespace, name) else {
             return;
         };
-        let since_ms = received_ms.saturating_sub(age_s.saturating_mul(1000));
+        let since_ms = time_of(received_ms, *age_s);
         let seen = SiteFailure { node: node.clone(), since_ms, failure: failure.clone() };
         self.failures.entry(object).or_default().push(seen);
     }
@@ -55,7 +55,7 @@ impl Sites {
         let Some(object) = object_ref(kind, namespace, name) else {
             return;
         };
-        let succeeded_ms = received_ms.saturating_sub(age_s.saturating_mul(1000));
+        let succeeded_ms = time_of(received_ms, *age_s);
         if let Some(failures) = self.failures.get_mut(&object) {
             failures.retain(|it| it.failure.sites != *sites || !it.has_ended_by(succeeded_ms));
             if failures.is_empty() {
@@ -74,6 +74,11 @@ impl SiteFailure {
             && age_s >= idle_after_s
             && succeeded_ms >= self.since_ms.saturating_add(idle_after_s.saturating_mul(1000))
     }
+}
+
+/// Nodes report ages instead of times, because their clocks may differ from the leader's.
+fn time_of(received_ms: u64, age_s: u64) -> u64 {
+    received_ms.saturating_sub(age_s.saturating_mul(1000))
 }
 
 fn object_ref(kind: &str, namespace: &str, name: &str) -> Option<ObjectRef> {
