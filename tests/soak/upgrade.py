@@ -10,6 +10,7 @@ from testbed.cluster import NET, SERVERS
 from testbed.disks import ServersWithDisks
 from testbed.inbox import Inbox
 from testbed.waiting import until
+from usage import for_processes
 from writers import ApiWriter, DatabaseWriter, wait_for_instances
 
 KINDS = "namespaces,nodes,pv,pvc,deployments,services,ingresses,secrets,crds,clusters.postgresql.cnpg.io"
@@ -78,8 +79,8 @@ class Check:
     def check_versions(self):
         expected = self.cluster.sh("kontiki --version")
         for machine in SERVERS:
-            programs = "ps -e -o pid,args | awk '$3 ~ /^(server|agent)$/ { print \"/proc/\" $1 \"/exe\" }'"
-            assert self.cluster.as_root(machine, f"for program in $({programs}); do $program --version; done") == 2 * expected
+            print_versions = for_processes("server|agent", "for pid in $pids; do /proc/$pid/exe --version; done")
+            assert self.cluster.as_root(machine, print_versions) == 2 * expected
 
     def check_data(self):
         counts = f"{len(self.shop.visits)} visits, {self.database.check()} rows and {self.api.check()} objects"
