@@ -49,7 +49,7 @@ def run_events(cluster, events, line):
 
 def soak(cluster, rounds):
     inbox = Inbox(f"{NET}.1")
-    install(cluster, inbox)
+    install(cluster, inbox, usage.SERVER_CONFIG)
     shop, on_call, samples = Shop(cluster), OnCall(cluster, inbox), []
     add_colleague(cluster)
     for work in [cluster.restart_failed_services, on_call.run_remedies]:

@@ -11,8 +11,9 @@ from testbed.cluster import NET
 DOCKER_HUB = f"docker.io http://{NET}.1:5000"
 
 
-def install(cluster, inbox):
-    cluster.install_machines(f"backup.interval=1m backup.keep=4 event-ttl=30m address-pool={ADDRESS} certificate-issuer=local")
+def install(cluster, inbox, server_config=""):
+    settings = f"backup.interval=1m backup.keep=4 event-ttl=30m address-pool={ADDRESS} certificate-issuer=local"
+    cluster.install_machines(settings, server_config)
     cluster.sh(f"kontiki config set notify.to={inbox.url} notify.heartbeat={inbox.url} access-log=true")
     cluster.sh(f"kontiki config set 'registry-mirrors={DOCKER_HUB}'; sudo sh -e {cluster.folder}/use-engine.sh")
 

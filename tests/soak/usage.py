@@ -7,8 +7,8 @@ from events import LONG_LIVED
 MIN_SAMPLES = 12
 MAX_GROWTH = 1.2
 MEMORY = "for pid in $pids; do cat /proc/$pid/status; done | awk '/^RssAnon/ { kib += $2 } END { print int(kib / 1024) }'"
-METRICS = f"kubectl --kubeconfig /var/lib/kontiki/server/kubeconfig --context kontiki-{LONG_LIVED} get --raw /metrics"
-WATCH_HISTORY = f"{METRICS} | awk '$1 == \"kontiki_watch_history_bytes\" {{ print int($2 / 1048576) }}'"
+# A run has too few changes to fill a watch history of the default size, so the replica's memory would grow until the end.
+SERVER_CONFIG = "watch-history-size = 8\n"
 
 
 def for_processes(roles, command):
@@ -18,9 +18,8 @@ def for_processes(roles, command):
 
 # Each has its command, and the growth that a change of the leader or of the pods' nodes can explain.
 MEASURES = {
-    # The watch history keeps the last 4,096 changes of each kind, and a run has too few changes to fill it.
-    # RocksDB's two write buffers of 4 MiB also fill slowly.
-    "MiB in the replica besides its watch history": (for_processes("server", f"echo $(( $({MEMORY}) - $({WATCH_HISTORY}) ))"), 8),
+    # RocksDB's two write buffers of 4 MiB fill slowly.
+    "MiB in the replica": (for_processes("server", MEMORY), 8),
     "MiB in the agent": (for_processes("agent", MEMORY), 6),
     "MiB in the traffic process": (for_processes("traffic", MEMORY), 2),
     # RocksDB also keeps up to 16 files of the state open before it merges them.

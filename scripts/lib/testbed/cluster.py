@@ -55,13 +55,16 @@ class Cluster:
         assert command, "`kontiki token create` printed no command for joining"
         self.sh(f"{command[0]} {flags}", machine=machine)
 
-    def install_machines(self, settings: str) -> None:
-        """Installs a cluster with a virtual IP and backups. `settings` has further arguments for `kontiki config set`."""
+    def install_machines(self, settings: str, server_config: str = "") -> None:
+        """Installs a cluster with a virtual IP and backups.
+
+        `settings` has further arguments for `kontiki config set`, and `server_config` further lines for the servers' configuration file.
+        """
         first = SERVERS[0]
         for machine in self.init_pids:
             self.sh(f"sudo sh install.sh {self.folder}/release", machine=machine)
         for machine in SERVERS:
-            self.sh(f"""echo 'virtual-ip = "{NET}.9"' >server.toml""", machine=machine)
+            self.sh("cat >server.toml", f'virtual-ip = "{NET}.9"\n{server_config}', machine=machine)
         self.sh("sudo kontiki install server --config server.toml", machine=first)
         for role, machines, flags in [("server", SERVERS[1:], "--config server.toml"), ("node", sorted(self.init_pids.keys() & WORKERS), "")]:
             for machine in machines:
