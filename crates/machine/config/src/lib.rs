@@ -6,6 +6,7 @@ mod agent;
 mod backup;
 mod brief;
 mod duration;
+mod file;
 mod gateway;
 pub mod identity;
 mod inherited;
@@ -20,7 +21,7 @@ mod watch_limit;
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::num::NonZeroU32;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -36,6 +37,7 @@ pub use self::agent::{AgentConfig, ImageGc};
 pub use self::backup::{BackupConfig, S3Config, VolumeBackupConfig};
 pub use self::brief::{without_defaults, without_defaults_except};
 pub use self::duration::parse_duration;
+pub use self::file::{load, parse, save};
 pub use self::inherited::{INHERITED, InheritedSettings, is_growth};
 pub use self::local_cluster::LOCAL_CLUSTER_LABEL;
 pub use self::runtime::RuntimeKind;
@@ -251,29 +253,6 @@ impl JoinConfig {
     }
 }
 
-/// Reads a config file.
-pub fn load<T: for<'de> Deserialize<'de>>(path: &Path) -> Result<T> {
-    parse(&files::read(path)?).with_context(|| format!("cannot use {}", path.display()))
-}
-
-/// Parses the text of a config file.
-pub fn parse<T: for<'de> Deserialize<'de>>(text: &str) -> Result<T> {
-    toml::from_str(text).map_err(|error| anyhow::anyhow!(one_line(&error.to_string())))
-}
-
-/// Writes a config file.
-pub fn save<T: Serialize>(path: &Path, config: &T) -> Result<()> {
-    files::write_private(path, toml::to_string(config)?.as_bytes())
-}
-
-/// TOML errors span several lines and quote the file. This keeps only the position and the reason.
-fn one_line(text: &str) -> String {
-    let mut lines = text.lines();
-    let position = lines.next().unwrap_or_default();
-    let reason = lines.filter(|line| !line.contains('|')).collect::<Vec<_>>().join(" ");
-    if reason.is_empty() { position.to_owned() } else { format!("{position}: {}", reason.trim()) }
-}
-
 impl ServerConfig {
     /// The value of `relaxed-timing`. It defaults to true for replicas that share one machine, as
     /// those of `kontiki up` do. That command does not write the key, because earlier releases
@@ -415,16 +394,9 @@ pub fn host_name() -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::path::Path;
 
-    #[test]
-    fn unknown_keys_are_refused_by_name() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("server.toml");
-        std::fs::write(&path, "name = \"a\"\nlisten-adress = \"1.2.3.4:1\"\n").unwrap();
-        let error = format!("{:#}", load::<ServerConfig>(&path).unwrap_err());
-        assert!(error.contains("listen-adress") && !error.contains('\n'), "{error}");
-    }
+    use super::*;
 
     #[test]
     fn event_ttl_is_a_duration_and_only_written_if_set() {
