@@ -153,7 +153,7 @@ impl Checker<'_> {
             faults.extend(fault.map(|it| it.breaking(&site, sites)));
         }
         let backends = &translation.backends;
-        traffic::add_faults(self.input, &site, backends, &mut self.endpoints, &mut faults);
+        traffic::add_faults(self.input, object, &site, backends, &mut self.endpoints, &mut faults);
         faults.extend(self.conflict(object, &view.hosts));
         faults
     }
@@ -220,7 +220,7 @@ impl Checker<'_> {
             faults.extend(of_backends.into_iter().map(|it| it.breaking(&site, &names)));
         }
         let backends = Vec::from_iter(view.backends.iter().map(|it| (it.clone(), names.clone())));
-        traffic::add_faults(self.input, &site, &backends, &mut self.endpoints, &mut faults);
+        traffic::add_faults(self.input, object, &site, &backends, &mut self.endpoints, &mut faults);
         faults.extend(self.conflict(object, &view.hosts));
         faults
     }

@@ -4,10 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kontiki_apimachinery::accessors::unix_ms;
+use kontiki_base::json;
 use kontiki_findings::site::{SITE_DEGRADED, SITE_DOWN};
 use kontiki_findings::{Cause, ObjectRef, Remedy, Severity};
 use kontiki_routes::Backend;
 use kontiki_routes::failures::{Failure, Stage};
+use kontiki_state::Object;
+use serde::Deserialize;
 
 use super::endpoints::{Behind, Endpoints, SCALED_TO_ZERO};
 use super::faults::Fault;
@@ -28,15 +33,16 @@ const MAX_NAMED_NODES: usize = 3;
 /// show. `backends` has each backend of the object, with the sites that it serves.
 pub(super) fn add_faults(
     input: &Input<'_>,
-    object: &ObjectRef,
+    object: &Object,
+    site: &ObjectRef,
     backends: &[(Backend, Vec<String>)],
     endpoints: &mut Endpoints<'_>,
     faults: &mut Vec<Fault>,
 ) {
     let facts = &input.facts.sites;
-    let diagnosis = facts.diagnoses.get(object);
+    let diagnosis = facts.diagnoses.get(site);
     let mut by_sites = BTreeMap::<&[String], Vec<&SiteFailure>>::new();
-    for seen in facts.failures.get(object).into_iter().flatten() {
+    for seen in facts.failures.get(site).into_iter().flatten() {
         by_sites.entry(&seen.failure.sites).or_default().push(seen);
     }
     for (sites, mut seen) in by_sites {
@@ -46,8 +52,11 @@ pub(super) fn add_faults(
             continue;
         };
         let own = backends_of(sites, backends);
-        let sites = if sites.is_empty() { vec![object.to_string()] } else { sites.to_vec() };
+        let sites = if sites.is_empty() { vec![site.to_string()] } else { sites.to_vec() };
         let since_ms = seen.iter().map(|it| it.since_ms).min().unwrap_or(worst.since_ms);
+        // A proxy knows a site by its name, so it may remember failures of a deleted predecessor.
+        // They must not shorten the hold, during which the pods of a restored site start.
+        let since_ms = since_ms.max(created_ms(object, input.now_ms).unwrap_or(0));
         let has_worked = seen.iter().any(|it| it.failure.has_worked);
         if worst.failure.stage == Stage::Endpoints {
             let is_about_own =
@@ -80,13 +89,24 @@ pub(super) fn add_faults(
         fault.since_ms = since_ms;
         fault.variant = variant(&worst.failure).to_owned();
         fault.caused_by = behind.suspect.or_else(|| endpoints.network_suspect(&seen));
-        fault.log_source = behind.log_source.filter(|it| it.0 == object.namespace).map(|it| it.1);
+        fault.log_source = behind.log_source.filter(|it| it.0 == site.namespace).map(|it| it.1);
         fault.shared = own.first().map(|it| format!("requests to {}/{}", it.namespace, it.service));
         if seen.iter().all(|it| it.failure.n_failed == 0) {
             fault.hold = reason.hold.max(allowance(diagnosis, since_ms));
         }
         faults.push(fault);
     }
+}
+
+/// When an Ingress or a route was created. A time in the future comes from a wrong clock, and is
+/// ignored.
+fn created_ms(object: &Object, now_ms: u64) -> Option<u64> {
+    #[derive(Deserialize)]
+    struct Site {
+        metadata: ObjectMeta,
+    }
+    let site = json::from_slice::<Site>(&object.bytes()).ok()?;
+    unix_ms(site.metadata.creation_timestamp.as_ref()).filter(|it| *it <= now_ms)
 }
 
 /// Whether a failure shows that the site fails, as opposed to one URL or a few requests.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kontiki_apimachinery::time::rfc3339;
 use kontiki_findings::{Cause, ObjectRef, Severity};
 use kontiki_routes::failures::{Failure, Stage, Success};
 
@@ -88,6 +89,21 @@ fn site_that_no_proxy_reaches_is_down_with_the_diagnosis() {
     );
     assert_eq!(found.remedy.text, "Set `targetPort` to 8081.");
     assert_eq!((found.since_unix_ms, found.hold_seconds), (NOW_MS - 50_000, 60));
+}
+
+#[test]
+fn hold_of_a_restored_site_begins_at_its_creation() {
+    let since_ms = |created_ms: u64| {
+        let mut restored = site();
+        restored["metadata"]["creationTimestamp"] = json!(rfc3339(created_ms));
+        let objects = vec![restored, web(), deployment(1), pod(), slice("shop", true)];
+        let sites = seen(&["a", "b"], &Failure { age_s: 90, ..failure(Stage::Connection, 4) });
+        let facts = Facts { sites, ..Facts::default() };
+        run_with(Check::ROUTES, objects, &facts, Vec::new()).pop().unwrap().since_unix_ms
+    };
+    assert_eq!(since_ms(NOW_MS - 10_000), NOW_MS - 10_000);
+    assert_eq!(since_ms(NOW_MS - 200_000), NOW_MS - 90_000);
+    assert_eq!(since_ms(NOW_MS + 200_000), NOW_MS - 90_000, "the clock was ahead");
 }
 
 #[test]
