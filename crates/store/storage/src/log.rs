@@ -250,6 +250,8 @@ impl Shared {
     fn read(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<Entry>, Error> {
         let mut read = ReadOptions::default();
         read.set_verify_checksums(true);
+        // A lagging replica needs each entry once, but the cache would keep it until a restart.
+        read.fill_cache(false);
         read.set_iterate_upper_bound(record::key(range.end).to_vec());
         let key = record::key(range.start);
         let mode = IteratorMode::From(&key, Direction::Forward);

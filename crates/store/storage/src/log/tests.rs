@@ -66,6 +66,28 @@ fn entries_are_readable_at_once_and_after_a_restart() {
     );
 }
 
+#[test]
+fn reading_old_entries_leaves_none_in_the_block_cache() {
+    const ENTRY_BYTES: usize = 256 << 10;
+    let temp = tempfile::tempdir().unwrap();
+    let dir = dir(temp.path());
+    let large = |entry| Entry { payload: Bytes::from(vec![7; ENTRY_BYTES]), ..entry };
+    let all = Vec::from_iter(entries(1, 0..8).into_iter().map(large));
+    let log = LogStore::open(&dir).unwrap();
+    wait(|done| log.append(all.clone(), done));
+    log.close();
+
+    let log = LogStore::open(&dir).unwrap();
+    let cached_bytes = || {
+        let db = log.shared.db.read();
+        db.as_ref().unwrap().property_int_value("rocksdb.block-cache-usage").unwrap().unwrap()
+    };
+    let before = cached_bytes();
+    assert!(log.entries(0..8, usize::MAX).unwrap() == all);
+    let after = cached_bytes();
+    assert!(after < before + ENTRY_BYTES as u64, "the cache grew from {before} to {after} bytes");
+}
+
 /// Only a few large entries fit into memory, so a lagging reader asks for entries that are moving
 /// to disk.
 #[test]
