@@ -210,32 +210,8 @@ async fn joining_replica_encrypts_secrets_with_its_own_key() {
     assert_eq!(connection.send("POST", PATH, body).await.unwrap().code, 201);
     let first = settled(&cluster, 1, 0).await;
 
-    let (api, _) = cluster.settings().server_ports[0];
-    let token = cluster.join_token("server");
     let joined = cluster.scratch().join("joined");
-    let listen = free_address();
-    let peer = free_address();
-    let join = format!("127.0.0.1:{api}");
-    let settings = cluster.settings();
-    let args = [
-        "--cluster-cidr",
-        &settings.cluster_cidr,
-        "--service-cidr",
-        &settings.service_cidr,
-        "--name",
-        "joined",
-        "--data-dir",
-        joined.to_str().unwrap(),
-        "--listen",
-        &listen,
-        "--peer-listen",
-        &peer,
-        "--join",
-        &join,
-        "--token",
-        &token,
-    ];
-    let server = KillOnDrop::server(&args, &cluster.scratch().join("joined.log"));
+    let server = cluster.join_server(&joined);
     eventually("the new replica reads the Secret", || async {
         let access = kubeconfig::read(&joined.join("kubeconfig")).ok()?;
         let client = Client::new(access).ok()?;

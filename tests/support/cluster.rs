@@ -16,7 +16,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tokio::net::UnixStream;
 
-use crate::{Kubectl, eventually, kontiki_binary, runtime};
+use crate::{KillOnDrop, Kubectl, eventually, free_address, kontiki_binary, runtime};
 
 /// Prefix of the clusters' temporary directories.
 const PREFIX: &str = "kontiki-test-";
@@ -245,6 +245,23 @@ impl LocalCluster {
         let created = self.run_ok(&["token", "create", "--role", role, "--json"]);
         let created: Value = serde_json::from_str(&created).unwrap();
         created["token"].as_str().unwrap().to_owned()
+    }
+
+    /// Starts a replica named `joined`, which joins with a new token. It logs to a file beside its
+    /// data directory.
+    pub fn join_server(&self, data_dir: &Path) -> KillOnDrop {
+        let settings = self.settings();
+        let flags = [
+            ["--cluster-cidr", &settings.cluster_cidr],
+            ["--service-cidr", &settings.service_cidr],
+            ["--name", "joined"],
+            ["--data-dir", data_dir.to_str().unwrap()],
+            ["--listen", &free_address()],
+            ["--peer-listen", &free_address()],
+            ["--join", &loopback(settings.server_ports[0].0).to_string()],
+            ["--token", &self.join_token("server")],
+        ];
+        KillOnDrop::server(flags.as_flattened(), &data_dir.with_extension("log"))
     }
 
     /// The output of `kontiki status --json`.

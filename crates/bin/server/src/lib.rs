@@ -236,7 +236,8 @@ impl Replica {
         tracing::info!(name = config.name, replica = identity.replica_id, api = %config.listen, "serving");
 
         let extensions = api.clone().monitor_extensions(consensus.leadership());
-        let promoting = promotion::run(config.clone(), identity, consensus.clone());
+        let promoting =
+            promotion::run(config.clone(), identity, consensus.clone(), authorities.clone());
         let tracking = address::run(config.clone(), consensus.clone());
         let applying = manifests::run(config.data_dir.clone(), consensus.leadership());
         let recorder = Recorder::new(&config, &shared)?;

@@ -8,9 +8,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow, bail};
 use kontiki_base::backoff::Backoff;
 use kontiki_base::random::SystemRandom;
+use kontiki_client::config::ClientConfig;
 use kontiki_client::grpc::{self, Cluster};
 use kontiki_client::kubeconfig;
 use kontiki_config::identity::Identity;
@@ -19,11 +20,16 @@ use kontiki_consensus::Consensus;
 use kontiki_consensus::transport::Peer;
 use kontiki_failover::{ReplicaPicker, replica_picker};
 use kontiki_io::files;
+use kontiki_pki::Subject;
 use kontiki_proto::cluster::{AddMemberRequest, GetStatusRequest, Member, PromoteMemberRequest};
 use tokio::time::timeout;
 
+use crate::authority::Authorities;
+
 /// A marker in the data directory: this replica has been a voter.
 const HAD_VOTE: &str = "had-vote";
+/// The user name with which a replica asks to be added.
+const JOINING_USER: &str = "system:kontiki:joining-replica";
 /// Time-out for the status of one replica.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(8);
 /// Time-out of a whole attempt. It is longer than the server's own limit for a call.
@@ -49,14 +55,20 @@ fn picker(config: &ServerConfig) -> Arc<ReplicaPicker> {
 }
 
 /// Retries until this replica is a voter, or learns that it was removed.
-pub async fn run(config: ServerConfig, identity: Identity, consensus: Consensus) {
+pub async fn run(
+    config: ServerConfig,
+    identity: Identity,
+    consensus: Consensus,
+    authorities: Arc<Authorities>,
+) {
     if !needs_vote(&config, &identity) {
         return;
     }
     let picker = picker(&config);
     let mut backoff = RETRY;
     loop {
-        let attempt = timeout(ATTEMPT_TIMEOUT, become_voter(&config, &consensus, &picker)).await;
+        let attempt = become_voter(&config, &consensus, &authorities, &picker);
+        let attempt = timeout(ATTEMPT_TIMEOUT, attempt).await;
         match attempt.unwrap_or_else(|_| Err(anyhow!("the attempt timed out"))) {
             Ok(Outcome::Voter) => break,
             Ok(Outcome::Removed) => return,
@@ -79,10 +91,11 @@ fn needs_vote(config: &ServerConfig, identity: &Identity) -> bool {
 async fn become_voter(
     config: &ServerConfig,
     consensus: &Consensus,
+    authorities: &Authorities,
     picker: &ReplicaPicker,
 ) -> Result<Outcome> {
     let id = consensus.id();
-    let (mut cluster, members) = connect(config, picker).await?;
+    let (mut cluster, members) = connect(&access(config, authorities)?, picker).await?;
     let listed = members.iter().find(|member| member.id == id);
     if listed.is_some_and(|member| member.voter) {
         return Ok(Outcome::Voter);
@@ -117,25 +130,37 @@ async fn become_voter(
     Ok(Outcome::Voter)
 }
 
+/// Returns credentials with a new certificate, which is never saved. The administrator's
+/// certificate would not do: this replica has issued it before it had the store, so it falls under
+/// every earlier revocation of the administrator.
+fn access(config: &ServerConfig, authorities: &Authorities) -> Result<ClientConfig> {
+    let admin = kubeconfig::read(&config.data_dir.join(KUBECONFIG))?;
+    let subject = Subject { name: JOINING_USER.to_owned(), ..Subject::admin() };
+    Ok(ClientConfig { identity: Some(authorities.current().api.issue(&subject)?), ..admin })
+}
+
 /// Connects to a replica that has a leader, and returns the members that it lists.
-async fn connect(config: &ServerConfig, picker: &ReplicaPicker) -> Result<(Cluster, Vec<Member>)> {
-    let client_config = kubeconfig::read(&config.data_dir.join(KUBECONFIG))?;
-    let dial = |endpoint: String| grpc::channel_to(&client_config, endpoint);
-    let connection = picker.connect(dial).await?;
-    let mut cluster = Cluster::with_origin(
-        grpc::authorize(connection.channel, &client_config)?,
-        client_config.server.parse()?,
-    );
-    let status = timeout(STATUS_TIMEOUT, cluster.get_status(GetStatusRequest {})).await;
-    let members = status.ok().and_then(Result::ok).map(|it| it.into_inner().members);
-    // Older versions accept connections even without a leader.
-    match members.filter(|all| all.iter().any(|member| member.leader && !member.away)) {
-        Some(members) => Ok((cluster, members)),
-        None => {
+async fn connect(access: &ClientConfig, picker: &ReplicaPicker) -> Result<(Cluster, Vec<Member>)> {
+    let connection = picker.connect(|endpoint| grpc::channel_to(access, endpoint)).await?;
+    let channel = grpc::authorize(connection.channel, access)?;
+    let mut cluster = Cluster::with_origin(channel, access.server.parse()?);
+    match list_members(&mut cluster).await {
+        Ok(members) => Ok((cluster, members)),
+        Err(error) => {
             picker.report_failure(&connection.endpoint);
-            bail!("the replica at {} has no leader", connection.endpoint)
+            Err(error.context(format!("failed to get the members from {}", connection.endpoint)))
         }
     }
+}
+
+async fn list_members(cluster: &mut Cluster) -> Result<Vec<Member>> {
+    let status = timeout(STATUS_TIMEOUT, grpc::call(cluster.get_status(GetStatusRequest {})));
+    let members = status.await.context("that replica has not answered")??.members;
+    // Older versions accept connections even without a leader.
+    if !members.iter().any(|member| member.leader && !member.away) {
+        bail!("that replica has no leader");
+    }
+    Ok(members)
 }
 
 #[cfg(test)]

@@ -102,6 +102,23 @@ async fn revoked_user_is_rejected_by_every_replica_and_gateway() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn replica_joins_after_the_administrator_was_revoked() {
+    let cluster = LocalCluster::up(1, 0);
+    cluster.run_ok(&["certificates", "revoke", "user", "kubernetes-admin"]);
+
+    let joined = cluster.scratch().join("joined");
+    let _server = cluster.join_server(&joined);
+    eventually("the new replica is a voter", || async {
+        joined.join("had-vote").exists().then_some(())
+    })
+    .await;
+    eventually("the new replica's kubeconfig works", || async {
+        is_accepted(&kubeconfig::read(&joined.join("kubeconfig")).ok()?).await.then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn node_name_belongs_to_the_last_joiner_until_revoked() {
     let cluster = LocalCluster::up(1, 0);
     let token = cluster.join_token("node");
