@@ -138,9 +138,11 @@ pub(crate) async fn monitor_disk(replica: Arc<Replica>) {
     let mut ticks = interval(PERIOD);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut warned_at: Option<Instant> = None;
+    let mut stalled = Duration::ZERO;
     loop {
         ticks.tick().await;
-        check_disk(&replica);
+        stalled = observed_stall(stalled, replica.log.sync_running_for());
+        check_disk(&replica, stalled);
         if let Some(running_for) = replica.log.sync_running_for().filter(|it| *it > SLOW_SYNC)
             && warned_at.is_none_or(|at| at.elapsed() >= SLOW_SYNC_LOG_PERIOD)
         {
@@ -152,10 +154,15 @@ pub(crate) async fn monitor_disk(replica: Arc<Replica>) {
     }
 }
 
-fn check_disk(replica: &Replica) {
-    if let Some(stalled) = replica.log.sync_running_for()
-        && stalled > replica.config.timing.stalled_sync
-    {
+/// How long the monitor has watched the current sync, given that time at its previous tick. Each
+/// tick adds at most one period, so the time for which the process or its machine was paused does
+/// not count against the disk.
+fn observed_stall(previous: Duration, sync_running_for: Option<Duration>) -> Duration {
+    sync_running_for.unwrap_or_default().min(previous + PERIOD)
+}
+
+fn check_disk(replica: &Replica, stalled: Duration) {
+    if stalled > replica.config.timing.stalled_sync {
         abort(format_args!("the disk has not finished a sync of the log for {stalled:?}"));
     }
     let Ok(free) = replica.machine.host.free_bytes() else {
@@ -195,4 +202,24 @@ pub(crate) async fn abort_on_failure(replica: Arc<Replica>) {
         return;
     }
     replica.machine.host.abort(&format!("raft failed: {error}"));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pause_of_the_process_does_not_count_as_a_stall() {
+        let after_pause = observed_stall(Duration::ZERO, Some(Duration::from_hours(1)));
+        assert_eq!(after_pause, PERIOD);
+        assert_eq!(observed_stall(after_pause, None), Duration::ZERO);
+    }
+
+    #[test]
+    fn stall_grows_with_its_sync_and_starts_over_with_the_next() {
+        let running_for = (1..=100).map(|tick| Some(PERIOD * tick));
+        let stalled = running_for.fold(Duration::ZERO, observed_stall);
+        assert_eq!(stalled, PERIOD * 100);
+        assert_eq!(observed_stall(stalled, Some(PERIOD / 2)), PERIOD / 2);
+    }
 }
