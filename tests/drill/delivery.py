@@ -48,14 +48,16 @@ def quorum(cluster: Cluster) -> list[Outage]:
 def route(cluster: Cluster) -> list[Outage]:
     """An application breaks while the leader cannot reach the receiver, so another replica has to deliver the message."""
     leader = cluster.leader()
+    # Only for TCP, because an earlier wave has left a name server at the receiver's address.
+    rule = f"to {NET}.1 ipproto tcp unreachable"
 
     def cause() -> None:
-        cluster.as_root(leader, f"ip route add unreachable {NET}.1/32")
+        cluster.as_root(leader, f"ip rule add {rule}")
         cluster.apply("relayed", deployment("exit 1"))
 
     def mend() -> None:
         assert cluster.leader() == leader, "the leader has changed, so no relay was needed"
-        cluster.as_root(leader, f"ip route delete unreachable {NET}.1/32")
+        cluster.as_root(leader, f"ip rule delete {rule}")
         cluster.apply("relayed", deployment())
 
     return [Outage("the leader loses its route to the receiver", "CrashLoop", "deployment/relayed/web", "web", cause, mend)]
