@@ -40,7 +40,7 @@ const BANNED: &[(&str, &str)] = &[
 ];
 
 /// Dependencies that only generated code uses.
-const GENERATED: &[&str] = &["prost-types", "tonic-prost"];
+const GENERATED: &[&str] = &["tonic-prost"];
 
 /// All packages of the lock file that this platform builds.
 fn packages() -> Vec<Value> {
