@@ -107,6 +107,8 @@ async fn restore_brings_the_settings_and_keeps_the_old_replicas_out() {
     assert_contains(&refusal, "this cluster has 10.50.0.0/16");
     first.run(&install);
     wait_for_backups(2).await;
+    // The old replicas do not know of this revocation.
+    first.run("kontiki certificates revoke user kubernetes-admin");
 
     let join_command = format!("{} --no-node", first.join_command("server"));
     assert_contains(&second.fail(&join_command), "restore or recovery");

@@ -6,13 +6,14 @@ use kontiki_base::cluster_id::{generation, lineage};
 use kontiki_client::grpc;
 use kontiki_config::PKI;
 use kontiki_failover::ReplicaPicker;
-use kontiki_io::files;
-use kontiki_pki::CertKeyPair;
+use kontiki_pki::{Authority, CertKeyPair, Subject};
 use serde::{Deserialize, Serialize};
 
 /// The file that records that this cluster has been replaced. Without it, a restart of the old
 /// replica would succeed whenever the new cluster is briefly unreachable.
 pub const SUPERSEDED: &str = "superseded.toml";
+/// The user name with which a replica asks another one for its generation.
+const ASKING_USER: &str = "system:kontiki:starting-replica";
 
 /// A replica of the cluster that has replaced this one.
 #[derive(Serialize, Deserialize)]
@@ -25,10 +26,12 @@ pub struct Successor {
 /// has the same origin as `cluster_id`. The credentials come from `data_dir`. The caller must apply
 /// a timeout.
 pub async fn generation_at(endpoint: &str, data_dir: &Path, cluster_id: &str) -> Option<u64> {
-    let pki = data_dir.join(PKI);
-    let admin = CertKeyPair::load(&pki, "admin").ok()??;
-    let ca_pem = files::read(&pki.join("api-ca.crt")).ok()?;
-    let channel = grpc::replica(endpoint, &ca_pem, &admin).await.ok()?;
+    let ca = CertKeyPair::load(&data_dir.join(PKI), "api-ca").ok()??;
+    let ca = Authority::from_pair(ca).ok()?;
+    // The administrator's certificate would not do, because the new cluster may have revoked it.
+    let subject = Subject { name: ASKING_USER.to_owned(), ..Subject::admin() };
+    let identity = ca.issue(&subject).ok()?;
+    let channel = grpc::replica(endpoint, ca.cert_pem(), &identity).await.ok()?;
     let picker = ReplicaPicker::default();
     let connection = picker.verify(endpoint, channel).await.ok()?;
     let list = connection.replicas()?;
