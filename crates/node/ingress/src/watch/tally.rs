@@ -21,6 +21,10 @@ use crate::record::CLIENT_CLOSED;
 
 /// The share of failed requests is judged for intervals of this length.
 const INTERVAL: Duration = Duration::from_secs(10);
+/// While requests fail and succeed in turn, an interval lasts until it has this many requests, or
+/// for `MAX_INTERVAL`. With fewer, one broken pod out of two can stay below `MIN_FAILED_PERCENT`.
+const MIN_JUDGED_REQUESTS: u64 = 4;
+const MAX_INTERVAL: Duration = Duration::from_mins(1);
 /// An episode continues while this share of the requests fails. It is below one half, so that one
 /// broken pod out of two is reported steadily.
 const MIN_FAILED_PERCENT: u64 = 35;
@@ -124,6 +128,8 @@ struct Episode {
     is_broad: bool,
     /// Whether a request has succeeded in the last complete interval that had requests.
     is_partial: bool,
+    /// Whether a request has failed after another one had succeeded.
+    is_intermittent: bool,
     interval: Interval,
 }
 
@@ -139,10 +145,13 @@ impl Interval {
         Self { started, n_failed: 0, n_succeeded: 0, is_broad: false }
     }
 
+    fn n_requests(&self) -> u64 {
+        self.n_failed + self.n_succeeded
+    }
+
     fn shows_failure(&self) -> bool {
-        let n_requests = self.n_failed + self.n_succeeded;
         self.n_succeeded == 0
-            || self.is_broad && self.n_failed * 100 >= n_requests * MIN_FAILED_PERCENT
+            || self.is_broad && self.n_failed * 100 >= self.n_requests() * MIN_FAILED_PERCENT
     }
 }
 
@@ -191,6 +200,7 @@ impl Tally {
             n_failed: 0,
             is_broad: false,
             is_partial: false,
+            is_intermittent: false,
             interval: Interval::new(now),
         });
         let is_broad = request.stage != Stage::Response
@@ -200,6 +210,7 @@ impl Tally {
         episode.last_at = now;
         episode.n_failed += 1;
         episode.is_broad |= is_broad;
+        episode.is_intermittent |= n_succeeded > 0;
         episode.interval.n_failed += 1;
         episode.interval.n_succeeded += n_succeeded;
         episode.interval.is_broad |= is_broad;
@@ -218,13 +229,18 @@ impl Tally {
             *self.succeeded_at.lock() = Some(now);
         }
         self.end_if(|episode| {
-            if now < episode.interval.started + INTERVAL {
+            let n_requests =
+                episode.interval.n_requests() + self.n_recent_successes.load(Ordering::Relaxed);
+            let needs_more_requests =
+                episode.is_partial && episode.is_intermittent && n_requests < MIN_JUDGED_REQUESTS;
+            let length = if needs_more_requests { MAX_INTERVAL } else { INTERVAL };
+            if now < episode.interval.started + length {
                 return false;
             }
             let mut interval = std::mem::replace(&mut episode.interval, Interval::new(now));
             interval.n_succeeded += self.n_recent_successes.swap(0, Ordering::Relaxed);
             interval.is_broad |= self.has_failed_url_succeeded.swap(false, Ordering::Relaxed);
-            if interval.n_failed + interval.n_succeeded > 0 {
+            if interval.n_requests() > 0 {
                 episode.is_partial = interval.n_succeeded > 0;
                 return !interval.shows_failure();
             }
@@ -327,6 +343,22 @@ mod tests {
             visit(&tally, 120, failing, 2).await;
             assert_eq!(age_s(&tally), 120);
             assert!(tally.failure(Instant::now()).unwrap().is_partial);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_broken_pod_out_of_two_is_a_steady_failure_with_few_visitors() {
+        for pause_s in 1..=4 {
+            let tally = Tally::default();
+            for _ in 0..30 {
+                visit(&tally, 1, &["/good"], 0).await;
+                visit(&tally, pause_s, &[], 0).await;
+                visit(&tally, 1, &[], 1).await;
+                visit(&tally, pause_s, &[], 0).await;
+            }
+            assert_eq!(age_s(&tally), 60 * (pause_s + 1));
+            visit(&tally, 2 * MAX_INTERVAL.as_secs(), &[], 0).await;
+            assert!(!tally.is_failing());
         }
     }
 
