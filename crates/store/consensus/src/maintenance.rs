@@ -141,9 +141,10 @@ pub(crate) async fn monitor_disk(replica: Arc<Replica>) {
     let mut stalled = Duration::ZERO;
     loop {
         ticks.tick().await;
-        stalled = observed_stall(stalled, replica.log.sync_running_for());
+        let running_for = replica.log.sync_running_for();
+        stalled = observed_stall(stalled, running_for);
         check_disk(&replica, stalled);
-        if let Some(running_for) = replica.log.sync_running_for().filter(|it| *it > SLOW_SYNC)
+        if let Some(running_for) = running_for.filter(|it| *it > SLOW_SYNC)
             && warned_at.is_none_or(|at| at.elapsed() >= SLOW_SYNC_LOG_PERIOD)
         {
             warned_at = Some(Instant::now());
