@@ -88,6 +88,8 @@ def death(cluster):
     preferred = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [machine]}]}
     affinity = {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100, "preference": preferred}]}}
     read = "kubectl -n db exec deployment/web -- cat /data/row"
+    # The wave `dependencies` leaves a pod that can only run on this machine. Its loss would be an outage of its own.
+    cluster.sh(f"kubectl delete namespace --ignore-not-found lookups-{machine}")
 
     def die():
         cluster.apply("db", claim(), with_claim(SERVE, affinity=affinity, **anywhere), service(), ingress("db.example.com"))
