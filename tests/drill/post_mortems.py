@@ -107,8 +107,14 @@ def repeated_evictions(cluster: Cluster) -> Outage:
 # https://www.devopshero.dev/stories/kubernetes-cluster-near-miss
 def piling_runs(cluster: Cluster) -> Outage:
     """The runs of a CronJob never end, and the default policy keeps starting new ones."""
-    cause, mend = apply(cluster, "pile", cron_job(IDLE, schedule="@every 15s")), kubectl(cluster, "pile", "delete cronjob dump")
-    return Outage("a CronJob's runs pile up", "JobsPilingUp", "cronjob/pile/dump", "concurrencyPolicy", cause, mend, 75)
+    # A CronJob starts at most one Job a minute, so it is created early. The fifth Job begins the outage.
+    cluster.apply("pile", cron_job(IDLE))
+
+    def cause() -> None:
+        until("four runs have started", lambda: len(cluster.sh("kubectl -n pile get jobs -o name").split()) >= 4)
+
+    mend = kubectl(cluster, "pile", "delete cronjob dump")
+    return Outage("a CronJob's runs pile up", "JobsPilingUp", "cronjob/pile/dump", "concurrencyPolicy", cause, mend, 60)
 
 
 # https://github.com/Apicurio/apicurio-registry-operator/issues/215
