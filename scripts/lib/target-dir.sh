@@ -8,6 +8,11 @@ claim_target_dir() {
     last=$(cat "$record" 2>/dev/null) || true
     [ "$last" != "$ROOT" ] || return 0
     mkdir -p "$CARGO_TARGET_DIR"
+    # An empty directory has no builds to tell apart, and new times would make the clone's other target directories build again.
+    if [ -z "$(ls -A "$CARGO_TARGET_DIR")" ]; then
+        echo "$ROOT" >"$record"
+        return
+    fi
     (cd "$ROOT" && find_sources -exec touch --no-dereference {} +)
     forget_builds_with_paths_of "$last"
     # Earlier times would hide changes from a target directory of the clone's own.
