@@ -87,6 +87,8 @@ def full_pod_range(cluster: Cluster, machine: str) -> Outage:
         cluster.as_root(machine, RESTART_AGENT)
 
     def fill() -> None:
+        # The wave `drained` leaves a site on this machine, whose pod would take one of the four addresses.
+        cluster.sh("kubectl -n wiki delete ingress,service,deployment,pvc --all")
         register_anew("10.244.200.0/29")
         run_on(cluster, machine, "crowd", "sleep 1000000", replicas=4)
         await_taint(cluster, machine, "node.kontiki.io/pod-range-full")
