@@ -170,7 +170,7 @@ pub trait Plugin: Sync {
         Ok(())
     }
 
-    /// For `Scope::Cluster` plugins: whether `filter` can return a [`Rejection::error`].
+    /// For `Scope::Cluster` plugins: whether `filter` can return a `Rejection::error`.
     fn can_fail(&self) -> bool {
         false
     }

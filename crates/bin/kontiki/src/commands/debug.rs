@@ -1,7 +1,7 @@
 //! `kontiki debug`: collects status, metrics, health, objects, logs and configuration in one
 //! archive for support.
 //!
-//! The archive must contain no secrets. Objects are therefore reduced to the fields in [`FIELDS`],
+//! The archive must contain no secrets. Objects are therefore reduced to the fields in `FIELDS`,
 //! and text that looks like a credential is removed.
 
 use std::io::{Read as _, Seek as _, SeekFrom};
