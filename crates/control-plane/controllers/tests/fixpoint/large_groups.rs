@@ -195,8 +195,11 @@ fn with_view<T>(world: &World, indexes: &Indexes, read: impl FnOnce(&View<'_>) -
 
 fn assert_same_cost(cost: impl Fn(usize) -> u64) {
     let few = cost(200);
-    let many = cost(800);
-    assert!(many < few + few / 4, "{few} bytes among few objects, {many} among many");
+    let limit = few + few / 4;
+    // Under `cargo test`, other tests share the process's cache of decoded objects. They can evict
+    // an object during a measurement, which only ever adds to its result.
+    let many = (0..2).map(|_| cost(800)).find(|it| *it < limit).unwrap_or_else(|| cost(800));
+    assert!(many < limit, "{few} bytes among few objects, {many} among many");
 }
 
 fn change_at_random(world: &mut World, scenario: Scenario, n_pods: usize, random: &SeededRandom) {
