@@ -2,6 +2,8 @@
 //! pods.
 
 use std::collections::BTreeMap;
+use std::process::Command;
+use std::{env, thread};
 
 use kontiki_apimachinery::time::rfc3339;
 use kontiki_base::random::{Random as _, SeededRandom};
@@ -193,13 +195,27 @@ fn with_view<T>(world: &World, indexes: &Indexes, read: impl FnOnce(&View<'_>) -
     })
 }
 
+/// Set in the environment of a test that `run_in_own_process` has started.
+const OWN_PROCESS: &str = "KONTIKI_TEST_OWN_PROCESS";
+
+/// Runs the current test again, alone in a new process.
+fn run_in_own_process() {
+    let name = thread::current().name().unwrap().to_owned();
+    let mut command = Command::new(env::current_exe().unwrap());
+    let output = command.args(["--exact", &name]).env(OWN_PROCESS, "1").output().unwrap();
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(printed.contains("test result: ok. 1 passed"), "{printed}");
+}
+
 fn assert_same_cost(cost: impl Fn(usize) -> u64) {
+    // Unlike nextest, `cargo test` runs all tests in one process. They share its cache of decoded
+    // objects, so another test could evict an object during a measurement.
+    if env::var_os("NEXTEST").is_none() && env::var_os(OWN_PROCESS).is_none() {
+        return run_in_own_process();
+    }
     let few = cost(200);
-    let limit = few + few / 4;
-    // Under `cargo test`, other tests share the process's cache of decoded objects. They can evict
-    // an object during a measurement, which only ever adds to its result.
-    let many = (0..2).map(|_| cost(800)).find(|it| *it < limit).unwrap_or_else(|| cost(800));
-    assert!(many < limit, "{few} bytes among few objects, {many} among many");
+    let many = cost(800);
+    assert!(many < few + few / 4, "{few} bytes among few objects, {many} among many");
 }
 
 fn change_at_random(world: &mut World, scenario: Scenario, n_pods: usize, random: &SeededRandom) {
