@@ -204,6 +204,17 @@ impl Cluster {
             .expect("timed out waiting for a linearizable read");
     }
 
+    /// Waits until a replica reports a snapshot that reaches `index`. Raft publishes its metrics
+    /// after it has answered the leader, so they can lag behind a completed transfer.
+    pub async fn wait_for_snapshot(&self, id: ReplicaId, index: u64) {
+        let reported = async {
+            while self.get(id).status().snapshot_index < index {
+                self.read(id).await;
+            }
+        };
+        tokio::time::timeout(TIMEOUT, reported).await.expect("the replica has no such snapshot");
+    }
+
     pub async fn write(&self, id: ReplicaId, name: &str) -> Result<Vec<OpResult>, ProposeError> {
         self.get(id).propose(create(name), Lane::User).await
     }

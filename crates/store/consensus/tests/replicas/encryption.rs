@@ -100,10 +100,7 @@ async fn snapshot_receiver_discards_the_senders_keys() {
     }
     cluster.launch(2).await;
     cluster.get(1).add_learner(cluster.member(2)).await.unwrap();
-    assert!(
-        cluster.get(2).status().snapshot_index > 0,
-        "the learner must have received a snapshot"
-    );
+    cluster.wait_for_snapshot(2, 1).await;
     let status = wait_migrated(cluster.get(2), 1).await;
     assert!(status.keys.len() == 1 && status.keys[0].id != sender);
     cluster.stop(2).await;

@@ -38,10 +38,7 @@ async fn new_replica_catches_up_by_snapshot_and_becomes_leader() {
     assert!(matches!(refused, MembershipError::Refused(_)), "{refused}");
     cluster.get(1).add_learner(cluster.member(2)).await.unwrap();
     cluster.assert_equal().await;
-    assert!(
-        cluster.get(2).status().snapshot_index > 0,
-        "the learner must have received a snapshot"
-    );
+    cluster.wait_for_snapshot(2, 1).await;
     assert!(cluster.contains(2, "c0"));
     assert!(!cluster.get(1).members().iter().find(|m| m.id == 2).unwrap().voter);
     cluster.write(2, "from-the-learner").await.unwrap();

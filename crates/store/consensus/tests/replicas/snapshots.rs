@@ -60,5 +60,5 @@ async fn snapshot_arrives_although_no_connection_can_carry_all_of_it() {
     let added = tokio::time::timeout(TIMEOUT, cluster.get(1).add_learner(member)).await;
     added.expect("the learner did not catch up").unwrap();
     cluster.assert_equal().await;
-    assert!(cluster.get(2).status().snapshot_index >= N_OBJECTS as u64);
+    cluster.wait_for_snapshot(2, N_OBJECTS as u64).await;
 }
