@@ -50,6 +50,14 @@ fn anonymous_bytes(pid: Pid) -> u64 {
     kib * 1024
 }
 
+/// Whether a process runs the thread that returns freed memory to the kernel while it is idle.
+fn has_allocator_thread(pid: Pid) -> bool {
+    std::fs::read_dir(format!("/proc/{pid}/task")).unwrap().any(|thread| {
+        let name = std::fs::read_to_string(thread.unwrap().path().join("comm"));
+        name.is_ok_and(|name| name.trim_end() == "jemalloc_bg_thd")
+    })
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_cluster_writes_nothing_and_uses_little_memory() {
     let cluster = LocalCluster::up(3, 2);
@@ -62,15 +70,17 @@ async fn idle_cluster_writes_nothing_and_uses_little_memory() {
         (before == after).then_some(())
     })
     .await;
-    for (names, limit) in [
-        (["server-1", "server-2", "server-3"].as_slice(), REPLICA_BYTES),
-        (["node-1", "node-2"].as_slice(), AGENT_BYTES),
+    let process = |name| (name, cluster.process(name).pid().unwrap());
+    let traffic = ("the traffic process", cluster.traffic_processes("node-1").await[0]);
+    for (processes, limit) in [
+        (["server-1", "server-2", "server-3"].map(process).as_slice(), REPLICA_BYTES),
+        (["node-1", "node-2"].map(process).as_slice(), AGENT_BYTES),
+        ([traffic].as_slice(), TRAFFIC_BYTES),
     ] {
-        for name in names {
-            let used = anonymous_bytes(cluster.process(name).pid().unwrap());
+        for &(name, pid) in processes {
+            let used = anonymous_bytes(pid);
             assert!(used <= limit, "{name} holds {used} bytes");
+            assert!(has_allocator_thread(pid), "{name} would keep the memory of a busy period");
         }
     }
-    let used = anonymous_bytes(cluster.traffic_processes("node-1").await[0]);
-    assert!(used <= TRAFFIC_BYTES, "the traffic process holds {used} bytes");
 }

@@ -86,7 +86,6 @@ async fn run_replica(mut config: ServerConfig, build: BuildInfo) -> Result<()> {
         InheritedSettings::load(&config.data_dir)?.apply(&mut config)?;
     }
     let authorities = Arc::new(Authorities::load(&config, &identity.cluster_id)?);
-    runtime::purge_memory_in_background();
     let raft = DedicatedRuntime::raft()?;
     let starting = Consensus::start(consensus_config(&config, &identity, &authorities)?);
     let consensus = raft

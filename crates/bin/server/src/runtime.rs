@@ -6,7 +6,7 @@
 //! and the health checks a fourth. Requests and agent sessions use the main runtime.
 
 use anyhow::{Context as _, Result};
-use tikv_jemalloc_ctl::{Access as _, AsName as _, background_thread, max_background_threads};
+use tikv_jemalloc_ctl::{Access as _, AsName as _};
 use tokio::runtime::{Builder, Runtime};
 
 /// The controllers and the scheduler get one thread each.
@@ -35,19 +35,6 @@ fn use_store_arena() {
         tracing::warn!(
             %error,
             "failed to select the allocator's arena. The replica may use more memory."
-        );
-    }
-}
-
-/// Starts the allocator's background thread, which returns freed memory to the kernel. Without that
-/// thread, an idle arena returns nothing, so a replica would keep the memory of its last busy
-/// period.
-pub fn purge_memory_in_background() {
-    let started = max_background_threads::write(1).and_then(|()| background_thread::write(true));
-    if let Err(error) = started {
-        tracing::warn!(
-            %error,
-            "failed to start the allocator's thread. The replica may use more memory."
         );
     }
 }
@@ -108,12 +95,6 @@ impl Drop for DedicatedRuntime {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn allocator_supports_a_background_thread() {
-        purge_memory_in_background();
-        assert!(background_thread::read().unwrap());
-    }
 
     #[tokio::test]
     async fn spare_threads_of_raft_use_the_arena_of_the_store() {

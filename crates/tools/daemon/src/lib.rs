@@ -3,6 +3,7 @@
 //! process.
 
 pub mod agent;
+mod allocator;
 pub mod data_dir;
 pub mod gateway;
 pub mod mounts;
@@ -20,6 +21,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde::de::DeserializeOwned;
 use tokio::signal::unix::{SignalKind, signal};
 
+pub use self::allocator::purge_memory_in_background;
 pub use self::node::NodeArgs;
 pub use self::oom_score::protect_from_oom_killer;
 

@@ -31,6 +31,7 @@ pub async fn run(args: Args) -> Result<()> {
         return kontiki_node::clean_up(config, options).await;
     }
     daemon::protect_from_oom_killer();
+    daemon::purge_memory_in_background();
     let data_dir = config.data_dir.clone();
     let is_enabled = config.remote_upgrade;
     let traffic = super::traffic::launcher(&config);

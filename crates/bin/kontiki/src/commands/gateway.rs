@@ -17,6 +17,7 @@ pub async fn run(args: Args) -> Result<()> {
     let config = merge(args, config);
     preflight::gateway(&config).start("kontiki-gateway")?;
     daemon::protect_from_oom_killer();
+    daemon::purge_memory_in_background();
     dir.watch(daemon::data_dir::GATEWAY_CERTIFICATE)?;
     let data_dir = config.data_dir.clone();
     let is_enabled = config.remote_upgrade;

@@ -28,6 +28,7 @@ pub async fn run(args: Args) -> Result<()> {
         tracing::warn!("{warning}");
     }
     daemon::protect_from_oom_killer();
+    daemon::purge_memory_in_background();
     let config = config.complete()?;
     dir.watch(IDENTITY)?;
     let data_dir = config.data_dir.clone();

@@ -42,6 +42,7 @@ pub fn run(args: &Args) -> Result<()> {
         let writer = || kontiki_io::output::LogWriter;
         telemetry::start("kontiki-traffic", &args.node_name, &args.log, writer)?;
         daemon::protect_from_oom_killer();
+        daemon::purge_memory_in_background();
         Ok(kontiki_traffic::serve(listener, Box::pin(shutdown_signal()?)).await?)
     })
 }
