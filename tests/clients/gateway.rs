@@ -39,11 +39,16 @@ async fn watch(client: &Client, query: &str) -> Lines {
 
 /// Type and name of the next event.
 async fn next(lines: &mut Lines) -> (String, String) {
+    next_if_open(lines).await.expect("the watch ended")
+}
+
+/// Like `next`, but returns `None` if the watch has ended.
+async fn next_if_open(lines: &mut Lines) -> Option<(String, String)> {
     let line = tokio::time::timeout(TIMEOUT, lines.next_line()).await;
-    let line = line.unwrap().unwrap().expect("the watch ended");
+    let line = line.unwrap().unwrap()?;
     let event: Value = serde_json::from_slice(&line).unwrap();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    (text(&event["type"]), text(&event["object"]["metadata"]["name"]))
+    Some((text(&event["type"]), text(&event["object"]["metadata"]["name"])))
 }
 
 fn added(name: &str) -> (String, String) {
@@ -218,6 +223,15 @@ async fn gateway_without_replicas_stays_live_and_returns_retry_after() {
     })
     .await;
     cluster.restart_stopped();
-    create(&client, "later").await;
-    while next(&mut watcher).await != added("later") {}
+    // If the restart takes three seconds, the gateway ends all watches until it has reconnected.
+    // New watches use the ring of the first one, whose feed must resume.
+    eventually("a watch reports a new write", || async {
+        let from = revision(&client).await;
+        let mut watcher = watch(&client, &format!("resourceVersion={from}")).await;
+        let name = format!("after-{from}");
+        create(&client, &name).await;
+        while next_if_open(&mut watcher).await? != added(&name) {}
+        Some(())
+    })
+    .await;
 }
