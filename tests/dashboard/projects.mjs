@@ -65,11 +65,14 @@ export async function releasesOfApplyAreShown({ open }) {
 export async function buildsOfWorkloadsAndPodsAreNamedByCommit({ open }) {
   await createNamespace(NAMESPACE);
   // The pod stays pending, so that no node tries to pull the image.
-  await apply(deployment(NAMESPACE, 'web', 1, { ...podSpec('true', { image: BUILD }), schedulerName: 'none' }));
+  const spec = { ...podSpec('true', { image: BUILD }), schedulerName: 'none' };
+  // There is no pod at first, because the list would soon show its problem in place of the image.
+  await apply(deployment(NAMESPACE, 'web', 0, spec));
   const page = await open();
   await serveReleases(page);
   await visit(page, 'applications?q=a1b2c3d');
   await see(rows(page), 'web', 'shop-web at a1b2c3d');
+  await apply(deployment(NAMESPACE, 'web', 1, spec));
   await link(page, 'web').click();
   await see(page.getByTitle(BUILD), 'shop-web at a1b2c3d');
   await region(page, 'Pods').getByRole('link', { name: /^web-/ }).click();
