@@ -15,6 +15,7 @@ use tempfile::TempDir;
 
 /// Nothing in these tests takes this long unless it is broken.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A CA that issues peer certificates.
 pub struct Pki {
@@ -207,12 +208,7 @@ impl Cluster {
     /// Waits until a replica reports a snapshot that reaches `index`. Raft publishes its metrics
     /// after it has answered the leader, so they can lag behind a completed transfer.
     pub async fn wait_for_snapshot(&self, id: ReplicaId, index: u64) {
-        let reported = async {
-            while self.get(id).status().snapshot_index < index {
-                self.read(id).await;
-            }
-        };
-        tokio::time::timeout(TIMEOUT, reported).await.expect("the replica has no such snapshot");
+        until("a snapshot", || self.get(id).status().snapshot_index >= index).await;
     }
 
     pub async fn write(&self, id: ReplicaId, name: &str) -> Result<Vec<OpResult>, ProposeError> {
@@ -234,6 +230,16 @@ impl Cluster {
         }
         assert!(hashes.windows(2).all(|pair| pair[0] == pair[1]), "{hashes:?}");
     }
+}
+
+/// Waits until a condition holds, and panics with `what` after `TIMEOUT`.
+pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
+    let polling = async {
+        while !condition() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, polling).await.expect(what);
 }
 
 pub fn key(name: &str) -> Key {

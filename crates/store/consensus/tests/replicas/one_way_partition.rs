@@ -17,7 +17,7 @@ use kontiki_replication::{CallError, CallStream, Member, ReplicaId};
 use parking_lot::RwLock;
 use tokio::time::timeout;
 
-use crate::common::{Cluster, TIMEOUT, key};
+use crate::common::{Cluster, POLL_INTERVAL, TIMEOUT, key, until};
 
 /// An in-memory network. Like TCP, a cut link delays messages instead of dropping them.
 #[derive(Default)]
@@ -27,8 +27,6 @@ struct Network {
     /// Cut links that still deliver responses to appended entries.
     responding: RwLock<HashSet<(ReplicaId, ReplicaId)>>,
 }
-
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Network {
     async fn pass(&self, from: ReplicaId, to: ReplicaId) {
@@ -248,15 +246,6 @@ async fn leader_serves_reads_whichever_follower_is_silent() {
         }
     }
     network.cut.write().clear();
-}
-
-async fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let polling = async {
-        while !condition() {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    };
-    timeout(TIMEOUT, polling).await.expect(what);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
