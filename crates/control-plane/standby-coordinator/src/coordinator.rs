@@ -54,6 +54,8 @@ const PROBLEM_PERIOD: Duration = Duration::from_secs(60);
 
 struct Coordinator {
     cluster: Arc<dyn Cluster>,
+    /// Since when this coordinator has seen the owner's machine run without an interruption.
+    owner_up_since: Option<Instant>,
     /// The standby that the following fields describe.
     standby: Option<Location>,
     standby_report: Option<Report>,
@@ -123,6 +125,7 @@ async fn in_time<T>(call: impl Future<Output = Result<T>>) -> Result<T> {
 pub async fn coordinate(cluster: Arc<dyn Cluster>) {
     let mut coordinator = Coordinator {
         cluster,
+        owner_up_since: None,
         standby: None,
         standby_report: None,
         standby_check: CheckRequest::default(),
@@ -172,6 +175,8 @@ impl Coordinator {
             return self.delete_copies(situation).await.map(|()| IDLE_PERIOD);
         }
         self.delete_stranded_pods(situation).await;
+        self.owner_up_since =
+            situation.owner.is_up().then(|| self.owner_up_since.unwrap_or_else(Instant::now));
         let reason = self.reason_to_move(situation);
         // `is_leaving` makes a drain of the node wait for the volume to move. It is not set if the
         // volume has nowhere to go.

@@ -149,6 +149,10 @@ impl NodeState {
         }
     }
 
+    pub fn is_up(self) -> bool {
+        matches!(self.health, Health::Ready | Health::NotReady { .. })
+    }
+
     pub fn takes_pods(self) -> bool {
         self.health == Health::Ready && !self.is_cordoned && !self.has_disk_pressure
     }

@@ -71,6 +71,12 @@ impl Coordinator {
         let Some(created_ms) = situation.unschedulable_since_unix_ms else {
             return false;
         };
+        // The time for which the pods have waited for their machine does not count. Otherwise the
+        // volume would leave a machine that has just come back, before its taints are removed.
+        let up_for = self.owner_up_since.map_or(Duration::ZERO, |it| it.elapsed());
+        if up_for < Duration::from_millis(UNSCHEDULABLE_DELAY_MS) && !situation.record.is_moving {
+            return false;
+        }
         let since_ms = match &situation.record.last_switch {
             Some(last)
                 if last.cause == SwitchCause::Unschedulable

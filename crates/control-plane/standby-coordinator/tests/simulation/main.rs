@@ -131,6 +131,27 @@ fn volume_goes_back_if_its_pod_does_not_fit_after_a_drain() {
 }
 
 #[test]
+fn pod_that_has_waited_for_its_machine_does_not_move_the_volume() {
+    for has_new_leader in [false, true] {
+        simulate(1, async |simulation| {
+            let owner = simulation.owner();
+            simulation.inject(owner, Fault::ShuttingDown, 20);
+            // The node's taints keep the pod off it until 15 s after the machine is back.
+            simulation.inject(owner, Fault::Full, 130);
+            simulation.world().bound_to = None;
+            simulation.run(15).await;
+            simulation.inject(owner, Fault::PowerCut, 100);
+            simulation.run(102).await;
+            if has_new_leader {
+                simulation.inject(owner, Fault::LeaderReplaced, 0);
+            }
+            simulation.settle().await;
+            assert_eq!(simulation.world().switches, [], "new leader: {has_new_leader}");
+        });
+    }
+}
+
+#[test]
 fn long_transfer_outlasts_an_earlier_failure() {
     for fault in [Fault::OrdersLost, Fault::TransfersFail] {
         simulate(1, async |simulation| {
