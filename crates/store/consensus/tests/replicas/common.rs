@@ -211,6 +211,18 @@ impl Cluster {
         until("a snapshot", || self.get(id).status().snapshot_index >= index).await;
     }
 
+    /// Takes snapshots until a replica has purged a part of its log, so that it has to send a
+    /// snapshot to a new replica.
+    pub async fn purge_log(&self, id: ReplicaId) {
+        let purging = async {
+            while self.get(id).status().purged_index == 0 {
+                self.get(id).trigger_snapshot().await;
+                self.read(id).await;
+            }
+        };
+        tokio::time::timeout(TIMEOUT, purging).await.expect("the log was never purged");
+    }
+
     pub async fn write(&self, id: ReplicaId, name: &str) -> Result<Vec<OpResult>, ProposeError> {
         self.get(id).propose(create(name), Lane::User).await
     }

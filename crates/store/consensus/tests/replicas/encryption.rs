@@ -95,9 +95,7 @@ async fn snapshot_receiver_discards_the_senders_keys() {
     cluster.get(1).rotate_keys().await.unwrap();
     let sender = wait_migrated(cluster.get(1), 1).await.keys[0].id;
     cluster.get(1).trigger_snapshot().await;
-    while cluster.get(1).status().purged_index == 0 {
-        cluster.read(1).await;
-    }
+    cluster.purge_log(1).await;
     cluster.launch(2).await;
     cluster.get(1).add_learner(cluster.member(2)).await.unwrap();
     cluster.wait_for_snapshot(2, 1).await;

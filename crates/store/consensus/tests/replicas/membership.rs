@@ -26,13 +26,7 @@ async fn new_replica_catches_up_by_snapshot_and_becomes_leader() {
     for n in 0..60 {
         cluster.write(1, &format!("c{n}")).await.unwrap();
     }
-    let purged = async {
-        while cluster.get(1).status().purged_index == 0 {
-            cluster.get(1).trigger_snapshot().await;
-            cluster.read(1).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, purged).await.expect("the log was never purged");
+    cluster.purge_log(1).await;
     cluster.launch(2).await;
     let refused = cluster.get(1).promote(2).await.unwrap_err();
     assert!(matches!(refused, MembershipError::Refused(_)), "{refused}");

@@ -47,12 +47,7 @@ async fn snapshot_arrives_although_no_connection_can_carry_all_of_it() {
         let create = create_with_size(&format!("c{n}"), OBJECT_BYTES);
         cluster.get(1).propose(create, Lane::User).await.unwrap();
     }
-    let purged = async {
-        while cluster.get(1).status().purged_index == 0 {
-            cluster.read(1).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, purged).await.expect("the log was never purged");
+    cluster.purge_log(1).await;
 
     cluster.launch(2).await;
     let proxy = start_breaking_proxy(cluster.get(2).peer_address().unwrap()).await;
