@@ -44,7 +44,9 @@ def updates(cluster: Servers, database: Database, minutes: int) -> None:
     script.write_text(UPDATE_BALLAST)
     n_rows = fill(cluster, database, owner)
     assert n_rows > 0, "the files were too large from the start"
+    # The copy with the new rows can take longer to send than its maximum age, so the standby needs another one to catch up.
     database.wait_until_copied()
+    database.wait_until_protected()
 
     load = ["--builtin", "tpcb-like", "--file", str(script), "--define", f"rows={n_rows}", "--rate", str(TRANSACTIONS_PER_S)]
     command = database.command("pgbench", "--no-vacuum", "--client", "4", "--time", str(60 * minutes), *load)
