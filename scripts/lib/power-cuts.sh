@@ -42,7 +42,7 @@ await_new_rows() {
     local deadline=$((SECONDS + BOOT_SECONDS)) before
     before=$(committed_rows | wc -l)
     until [ "$(committed_rows | wc -l)" -gt "$before" ]; do
-        [ "$SECONDS" -lt "$deadline" ] || die "the database accepts no rows; Kontiki's logs are in $DIR/journal.log"
+        [ "$SECONDS" -lt "$deadline" ] || die "the database accepts no rows; the guest's logs are in $DIR/journal.log"
         sleep 1
     done
 }
@@ -56,7 +56,8 @@ cut_power_within() {
 }
 
 end_power_cuts() {
-    run "journalctl --no-pager -u 'kontiki*'" </dev/null >"$DIR/journal.log" || true
+    # The whole journal, because only the kernel and systemd can tell why the data disk was not mounted.
+    run journalctl --no-pager </dev/null >"$DIR/journal.log" || true
     [ -z "$registry_pid" ] || kill "$registry_pid"
     down
 }
