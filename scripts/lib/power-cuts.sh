@@ -56,8 +56,7 @@ cut_power_within() {
 }
 
 end_power_cuts() {
-    # The whole journal, because only the kernel and systemd can tell why the data disk was not mounted.
-    run journalctl --no-pager </dev/null >"$DIR/journal.log" || true
+    save_journal
     [ -z "$registry_pid" ] || kill "$registry_pid"
     down
 }
